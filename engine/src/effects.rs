@@ -11,9 +11,11 @@ use crate::raft::{self, ChangeError, MemberChange};
 use crate::time::Duration;
 use crate::timing::Timing;
 use crate::wal::{SyncedSegment, Write};
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use keyspace::job::{self, Job};
 
 /// The actions for the engine's caller to carry out.
 ///
@@ -76,6 +78,28 @@ pub struct Effects {
     /// The state may have grown much since the last measurement. Clear this, and pass the node's
     /// footprint in `Input::Footprint`.
     pub wants_footprint: bool,
+    /// Orders for the threads that run scripts. Report their messages in `Input::Script`.
+    pub scripts: Vec<ScriptOrder>,
+}
+
+/// The identity of a round of scripts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct RoundId {
+    /// The group whose leader has begun the round.
+    pub group: GroupId,
+    /// The round's number in that group.
+    pub number: u64,
+}
+
+/// An order for the thread that runs a round of scripts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ScriptOrder {
+    /// Run the round.
+    Run(RoundId, Box<Job>),
+    /// Continue it with the key that it has asked for.
+    Supply(RoundId, job::Copy),
+    /// Its result is no longer wanted, and it gets no further key.
+    Cancel(RoundId),
 }
 
 /// The error for a cluster feature level that this node does not support.

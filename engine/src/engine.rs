@@ -58,7 +58,7 @@ use pacing::Pacing;
 pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
 pub use damaged::DamagedReplica;
-pub use input::{Budgets, Input};
+pub use input::{Budgets, Input, ScriptEvent};
 use notifications::Notifications;
 pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
@@ -441,6 +441,11 @@ impl Engine {
                 self.with_shard(now, group, effects, |it, _| it.replica.on_snapshot_read(piece))
             }
             Input::PieceRead { read, bytes } => self.on_piece_read(now, read, bytes, effects),
+            Input::Script(round, event) => {
+                self.with_shard(now, round.group, effects, |it, step| {
+                    it.on_script_event(step, round.number, event)
+                })
+            }
             Input::PageSaved { group, page } => {
                 self.with_shard(now, group, effects, |shard, _| shard.replica.on_page_saved(page))
             }

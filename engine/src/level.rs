@@ -35,7 +35,7 @@
 //! | 21 | log entries that hold several calls |
 //! | 22 | layouts of the Redis databases, conditions on values, ordered lists, holds; snapshots of version 19 |
 //! | 23 | subscriptions of topics; snapshots of version 20 |
-//! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash; the journal for group commit; cordons and pinned leaders; schedules follow a clock that was set back; totals of namespaces, and an automatic size of the cache; snapshots of version 21 |
+//! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash; the journal for group commit; cordons and pinned leaders; schedules follow a clock that was set back; totals of namespaces, and an automatic size of the cache; steps, and scripts at the leader; snapshots of version 21 |
 //!
 //! [`Rules`] names each behaviour that depends on the level.
 //!

@@ -414,6 +414,11 @@ pub const HOLDS_MAX: usize = 64;
 pub const STAGED_LISTS_PER_ENTRY_MAX: usize = 8;
 /// The size of staged lists after which an entry applies no further one, in bytes.
 pub const STAGED_BYTES_PER_ENTRY_MAX: usize = 1 << 20;
+/// The bytes of stored values that the steps of one request may copy.
+pub const STEPS_WORK_BYTES_MAX: usize = 8 << 20;
+/// The size of results that a call with steps may always leave in its session, in bytes. That is
+/// enough for 256 numbers.
+pub const REMEMBERED_FREE_BYTES: usize = 4 << 10;
 
 const _: () = assert!(
     CLIENT_FULL_BYTES

@@ -67,6 +67,11 @@ pub const APPLY_OPS_MAX: usize = 256;
 /// The maximum size of the encoded operations of a `CacheApply`, in bytes. It has room for one put
 /// of the largest value.
 pub const APPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 768;
+/// The maximum number of steps in a `CacheCommands`. Their size is at most [`APPLY_BYTES_MAX`].
+pub const STEPS_MAX: usize = 16_384;
+/// The size of the rows in a reply to steps after which no further group runs, in bytes. It has
+/// room for the largest value.
+pub const RESULTS_BYTES_MAX: usize = VALUE_BYTES_MAX + 256;
 /// The time after its last step at which a `CacheHold` ends without effect, in milliseconds.
 pub const HOLD_IDLE_MS: u32 = 2_000;
 /// The time after its first step at which a `CacheHold` ends without effect, in milliseconds.

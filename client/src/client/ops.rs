@@ -12,8 +12,8 @@ use wire::cache::redis::Epoch;
 use wire::cache::{self, ops};
 use wire::layout::Layout;
 use wire::message::{
-    CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheLines, CacheRequest, CacheRows,
-    CacheWatch, QueueRows, Value,
+    CacheApply, CacheChanges, CacheExecute, CacheFetch, CacheFetchIn, CacheLines, CacheRequest,
+    CacheRows, CacheWatch, QueueRows, Value,
 };
 use wire::queues::{Receipt, Row};
 use wire::{Call, Request};
@@ -66,7 +66,8 @@ impl Delegate {
             Pending::failed(Error::Invalid { subject: subject.to_string(), what: what.into() })
         };
 
-        let replies = [QueueRows::KIND, CacheLines::KIND, CacheRows::KIND, Value::KIND];
+        let replies =
+            [QueueRows::KIND, CacheLines::KIND, CacheRows::KIND, CacheChanges::KIND, Value::KIND];
         match shard {
             _ if !replies.contains(&op.facts().answer) => invalid("its reply has no rows or value"),
             None => self.handle.call(op, Duration::ZERO, None, |_, it| rows(it)),

@@ -249,6 +249,17 @@ pub enum Input<'a> {
     FilesLost,
     /// Time has passed. Send this no later than [`Engine::wake_at`](super::Engine::wake_at).
     Tick,
+    /// A message from the thread that runs a round of scripts.
+    Script(crate::effects::RoundId, ScriptEvent<'a>),
+}
+
+/// A message from the thread that runs a round of scripts.
+#[derive(Clone, Copy, Debug)]
+pub enum ScriptEvent<'a> {
+    /// The round waits for this key.
+    Asks(&'a [u8]),
+    /// The round has ended, with effects for each of its requests.
+    Ended(&'a [keyspace::job::Effects]),
 }
 
 impl<'a> Input<'a> {

@@ -180,4 +180,7 @@ rules! {
     /// A namespace can have limits for all shards together, a tenant's share spans the shards, and
     /// the cache's size can follow the nodes' memory.
     totals: TOTALS = 24,
+    /// Shards run Redis commands as steps, and their leaders run scripts. A staged write may keep
+    /// its key's TTL.
+    steps: STEPS = 24,
 }

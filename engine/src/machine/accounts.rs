@@ -223,6 +223,9 @@ fn growing_keys<'a>(command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + u
         (_, Keys::List(list)) => Keyed::each(list)
             .map_while(Result::ok)
             .any(|it| matches!(it.op, ListOp::Put(..) | ListOp::Append(_) | ListOp::Add(_))),
+        (_, Keys::Steps(encoded)) => {
+            wire::cache::steps::each(encoded).map_while(Result::ok).any(|it| it.action.grows())
+        }
         _ => true,
     };
     command.keys_written().filter(move |_| grows)

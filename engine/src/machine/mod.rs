@@ -84,6 +84,7 @@ pub use apply::calls::{Completion, LoggedCall};
 pub use apply::cross_shard::AcceptedMessage;
 pub use apply::deadlocks::{Deadlock, HolderCursor, LocalWait, TransactionId, WaitId};
 pub use cache::ENTRY_OVERHEAD_BYTES;
+pub use cache::Results;
 pub use cache::adoption::Adoption;
 pub use cache::entry::cost::new_entry_cost;
 pub use cache::prefetch::Prefetched;
@@ -159,6 +160,8 @@ pub enum Outcome {
     Deliveries(Receipts),
     /// One result for each of several messages or cache operations.
     Receipts(Receipts),
+    /// The results of groups of steps.
+    Results(Results),
     /// The call was refused, and had no effect.
     Refused {
         /// The error code.
@@ -204,6 +207,10 @@ pub(crate) fn keys_read<'a>(read: &Read<'a>) -> Vec<&'a [u8]> {
     let keys = match read {
         Read::Entries(entries) => cache::keys_of(entries).ok(),
         Read::Fetch(fetch) => cache::Fetch::of(fetch).map(|it| it.keys),
+        Read::Queries(it) => {
+            let steps = wire::cache::steps::each(it.steps).map_while(Result::ok);
+            Some(steps.map(|it| it.key.name).collect())
+        }
         _ => None,
     };
     keys.unwrap_or_default()
@@ -389,6 +396,10 @@ impl Machine {
                 (_, None) => View::Refused(Code::Busy),
                 (None, _) => View::Refused(Code::BadMessage),
             },
+            Read::Queries(it) => match self.range() {
+                Some(range) => cache.run_queries(registry, range, it, at.clock),
+                None => View::Refused(Code::Busy),
+            },
             Read::Keys(it) => cache.list(registry, it, at),
             Read::Changes(it) => cache.watch(registry, it),
             Read::Namespaces { only } => cache.list_namespaces(*only),
@@ -419,6 +430,21 @@ impl Machine {
             | Read::Messages(_)
             | Read::Policy => View::Refused(Code::UnknownKind),
         }
+    }
+
+    /// Converts a time on the shard's clock to the expiry clock.
+    pub(crate) fn expiry_time(&self, at: Elapsed) -> Elapsed {
+        self.registry.expiry_time(at.max(self.clock()))
+    }
+
+    /// Copies a key's entry for a script that reads it at time `at`.
+    pub(crate) fn copy_for_script(&self, key: &[u8], at: Elapsed) -> keyspace::job::Copy {
+        self.cache.copy_for_script(key, self.expiry_time(at))
+    }
+
+    /// Records whether this replica leads, and so counts the reads in its log.
+    pub(crate) fn set_leading(&mut self, is_leading: bool) {
+        self.cache.is_leading = is_leading;
     }
 
     /// Reads a cache entry.

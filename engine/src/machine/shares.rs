@@ -159,6 +159,8 @@ impl Machine {
             | CacheOp::Update(_)
             | CacheOp::WriteBack(_)
             | CacheOp::Execute(_)
+            | CacheOp::Commands(_)
+            | CacheOp::Scripts(_)
             | CacheOp::Hold(_) => {}
         }
     }

@@ -42,6 +42,7 @@ pub use step::{Shared, Step};
 use crate::budget::Grant;
 use crate::budget::accounts::Statement;
 use crate::effects::Note;
+use crate::engine::ScriptEvent;
 use crate::entry::NOOP_BYTES_MAX;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
 use crate::level::Level;
@@ -197,6 +198,13 @@ impl Shard {
         }
     }
 
+    /// Handles a message from the thread that runs a round of scripts.
+    pub fn on_script_event(&mut self, step: &mut Step<'_>, round: u64, event: ScriptEvent<'_>) {
+        if let Some(leader) = &mut self.leader {
+            leader.on_script_event(&mut self.replica, step, round, event);
+        }
+    }
+
     /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from
     /// now.
     pub fn on_heartbeat(&mut self, now: Time, session: SessionId) -> bool {
@@ -345,11 +353,13 @@ impl Shard {
 
     fn begin_serving(&mut self, step: &mut Step<'_>) {
         self.leader = Some(Box::new(Leader::new(&mut self.replica, step, self.counters)));
+        self.replica.state.set_leading(true);
     }
 
     fn depose(&mut self, step: &mut Step<'_>) {
         if let Some(leader) = self.leader.take() {
             self.counters = leader.depose(&self.replica, step);
+            self.replica.state.set_leading(false);
         }
         self.replica.refuse_backup(step);
         assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");

@@ -25,6 +25,7 @@ use crate::wal::Wal;
 use alloc::string::String;
 use alloc::vec::Vec;
 use wire::cache::ops::{self, Failure};
+use wire::cache::steps::results;
 use wire::layout::Layout;
 use wire::message::{QueueRows, ShardLayout};
 use wire::queues::Row;
@@ -247,6 +248,25 @@ impl Step<'_> {
 
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         Responder::new(conns, &mut self.effects.clients)
+            .reply(to, QueueRows::KIND, |b| QueueRows::encode_explained(rows, &explanation, b));
+    }
+
+    /// Replies with the rows of groups of steps. `explain` words the reason if one lacked room.
+    pub(super) fn reply_with_results(
+        &mut self,
+        to: Caller,
+        rows: &[u8],
+        explain: impl FnOnce(&Step<'_>) -> Option<String>,
+    ) {
+        let statuses = results::Row::each(rows).map_while(Result::ok).map(|it| it.status);
+        let refused = statuses.filter(|it| *it == results::Status::Full).count();
+
+        let mut explanation = String::new();
+        if refused > 0 {
+            self.shared.conns.count_refusals(Reason::Code(Code::StateFull), refused as u64);
+            explanation = explain(self).unwrap_or_default();
+        }
+        self.responder()
             .reply(to, QueueRows::KIND, |b| QueueRows::encode_explained(rows, &explanation, b));
     }
 

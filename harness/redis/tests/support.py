@@ -16,8 +16,7 @@ SHARDS = 3
 MIB = 1 << 20
 DAY = 86_400
 TIMEOUT = 30
-WARM_UP = 12
-# A script that starts with this is not simple, and so runs on a Lua thread.
+# A script that starts with this has no shortcut, and so runs on a Lua thread.
 NEEDS_LUA = "do end "
 ONE_FROM_LUA = NEEDS_LUA + "return 1"
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
@@ -85,11 +84,6 @@ class Raw:
 
     def info(self, section):
         return dict(line.split(":", 1) for line in self("INFO", section).decode().splitlines() if ":" in line)
-
-    def warm_up(self, key="warm"):
-        """Sends enough hot commands for the connection to move to a data thread."""
-        for _ in range(WARM_UP):
-            assert self("GET", key) is None
 
     def transaction(self, *commands):
         return self.pipeline(("MULTI",), *commands, ("EXEC",))[-1]

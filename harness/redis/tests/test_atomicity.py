@@ -248,12 +248,10 @@ def test_an_unknown_digest_fails_only_its_own_command(raw):
     assert others == [1, digest.encode(), int(script.split()[1])]
 
 
-@pytest.mark.parametrize("limit", ["64 MiB", "atomically"])
-def test_a_transaction_that_exceeds_a_limit_in_one_shard_writes_to_no_other(raw, limit):
+def test_a_transaction_that_reads_too_much_in_one_shard_writes_to_no_other(raw):
     large, counters = key_in(0), [key_in(1), key_in(2)]
     raw("SET", large, b"x" * (MIB // 2))
-    excess = [("GET", large)] * 200 if limit == "64 MiB" else [("GETSET", f"{{t}}{n}", b"x" * MIB) for n in range(2)]
-    assert limit in raw.pipeline(("MULTI",), *excess, *[("INCR", key) for key in counters], ("EXEC",))[-1]
+    assert "64 MiB" in raw.transaction(*[("INCR", key) for key in counters], *[("GET", large)] * 200)
     assert raw("KEYS", "*") == [large.encode()]
 
 

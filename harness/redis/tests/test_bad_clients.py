@@ -77,7 +77,7 @@ def test_an_endless_script_is_stopped_while_others_are_served(cluster, raw):
         served = 0
         while not select.select([bad.socket], [], [], 0.02)[0]:
             served += 1
-            assert raw("INCR", "key") == served
+            assert raw("INCR", "other") == served
         assert served > 1
         assert bad.read().startswith("-")
     assert raw("EVAL", ONE_FROM_LUA, 1, "key") == 1

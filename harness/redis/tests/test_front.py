@@ -1,12 +1,13 @@
-"""A connection gets the same replies on a data thread as on the general path."""
+"""Pipelines, slow readers and closing connections, and the port's own figures."""
 
 import random
+import urllib.request
 
 import pytest
 
 from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import LAYOUTS, running
-from harness.redis.tests.support import MIB, NEEDS_LUA, RELEASE, SHARDS, WARM_UP, Raw, encode
+from harness.redis.tests.support import MIB, NEEDS_LUA, RELEASE, SHARDS, TIMEOUT, Raw, encode
 
 LIMIT = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], ARGV[1]) end return n"
 FORMS = [
@@ -23,60 +24,80 @@ def shared_cluster(request):
         yield cluster
 
 
-def hot_commands(raw):
-    return int(raw.info("stats")["tercet_hot_commands"])
-
-
 def draw(dice):
     fill = {"K": lambda: dice.choice("abcd"), "V": lambda: dice.choice(["1", "7", "x", "", str(2**63 - 1)])}
-    form = dice.choice(RARE if dice.random() < 0.01 else FORMS)
+    form = dice.choice(RARE if dice.random() < 0.1 else FORMS)
     return [fill[word]() if word in fill else word for word in form.split()]
 
 
-def test_random_pipelines_get_the_replies_of_the_general_path(cluster, raw):
-    dice, before = random.Random(1), hot_commands(raw)
+def test_pipelines_and_shortcuts_get_the_replies_of_single_commands_and_lua(cluster, raw):
+    dice = random.Random(1)
 
     def run(connection, commands, start):
         scripts = {"release": start + RELEASE, "limit": start + LIMIT}
         replies = connection.pipeline(*[[scripts.get(word, word) for word in command] for command in commands])
         return [it.partition(" script: ")[0] if isinstance(it, str) else it for it in replies]
 
-    for _ in range(300):
-        commands = [draw(dice) for _ in range(dice.choice([1, 5, 30]))]
-        with Raw(cluster.nodes[0]) as hot, Raw(cluster.nodes[0]) as general:
-            hot.warm_up()
-            # A new connection is on the general path, and its scripts run in Lua.
-            assert general("SELECT", 1) == "+OK"
-            assert run(hot, commands, "") == run(general, commands, NEEDS_LUA), commands
-    assert hot_commands(raw) > before + 300 * (WARM_UP - 8) + 200
+    with Raw(cluster.nodes[1]) as single:
+        assert single("SELECT", 1) == "+OK"
+        for _ in range(150):
+            commands = [draw(dice) for _ in range(dice.choice([1, 5, 30]))]
+            expected = [run(single, [command], NEEDS_LUA)[0] for command in commands]
+            assert run(raw, commands, "") == expected, commands
 
 
 def test_a_flood_of_writes_is_answered_in_order(raw):
-    raw.warm_up()
     assert raw.pipeline(*[("INCR", "count")] * 20_000) == list(range(1, 20_001))
 
 
 def test_large_replies_wait_for_a_client_that_reads_late(raw, client):
     client.set("large", b"x" * (MIB // 2))
-    raw.warm_up()
     raw.socket.sendall(encode("GET", "large") * 40 + encode("INCR", "count"))
     assert client.get("other") is None
     assert [raw.read() for _ in range(41)] == [b"x" * (MIB // 2)] * 40 + [1]
 
 
 def test_a_client_that_stops_sending_still_gets_its_replies(raw):
-    raw.warm_up()
     raw.socket.sendall(encode("INCR", "count") * 100)
     raw.socket.shutdown(1)
     assert [raw.read() for _ in range(100)] == list(range(1, 101))
     assert raw.input.read() == b""
 
 
-def test_a_connection_on_a_data_thread_is_counted_until_it_closes(cluster, raw):
+def test_a_connection_is_counted_until_it_closes(cluster, raw):
     def connected():
         return int(raw.info("clients")["connected_clients"])
 
     with Raw(cluster.nodes[0]) as other:
-        other.warm_up()
+        assert other("GET", "key") is None
         during = connected()
     wait_for("the connection to end", lambda: connected() < during)
+
+
+def test_commands_are_counted_by_name_in_info_and_in_the_metrics(cluster, raw):
+    def counts():
+        fields = raw.info("commandstats").get("cmdstat_decrby", "calls=0,failed_calls=0")
+        figures = dict(field.split("=") for field in fields.split(","))
+        return int(figures["calls"]), int(figures["failed_calls"])
+
+    calls, failed = counts()
+    raw.pipeline(("DECRBY", "count", 1), ("DECRBY", "count", 2), ("DECRBY", "count", "x"))
+    assert counts() == (calls + 3, failed + 1)
+    assert not any(name.startswith("cmdstat_") for name in raw.info("default"))
+
+    with urllib.request.urlopen(f"http://{cluster.nodes[0].http}/metrics", timeout=TIMEOUT) as response:
+        metrics = dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines() if line[0] != "#")
+    assert float(metrics['tercet_redis_commands_total{command="decrby"}']) == calls + 3
+    assert float(metrics['tercet_redis_command_errors_total{command="decrby"}']) == failed + 1
+    assert float(metrics["tercet_redis_connections"]) >= 1
+
+
+def test_the_slow_log_names_a_slow_command_with_its_key_and_client(raw):
+    assert raw.pipeline(("CLIENT", "SETNAME", "slowpoke"), ("SLOWLOG", "RESET")) == ["+OK", "+OK"]
+    assert raw("EVAL", "while true do end", 1, "busy").startswith("-")
+
+    _, _, micros, words, _, name = raw("SLOWLOG", "GET", 1)[0]
+    assert (words, name) == ([b"eval", b"busy"], b"slowpoke")
+    assert micros >= 1_000_000
+    assert raw("SLOWLOG", "LEN") >= 1
+    assert raw("SLOWLOG", "GET", -2).startswith("-ERR ")

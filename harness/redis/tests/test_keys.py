@@ -179,8 +179,9 @@ def test_the_keys_of_one_tag_may_exceed_the_limits_of_a_request(raw, count, size
     assert raw("MSET", *(word for pair in values.items() for word in pair)) == "+OK"
     assert raw("MGET", *values) == list(values.values())
     assert raw("DEL", *values) == count + 1
-    assert raw.transaction(*(("GETSET", *pair) for pair in values.items())).startswith("-ERR ")
     assert raw("DBSIZE") == 0
+    for expected in [[None] * len(values), list(values.values())]:
+        assert raw.transaction(*(("GETSET", *pair) for pair in values.items())) == expected
 
 
 @pytest.mark.parametrize(

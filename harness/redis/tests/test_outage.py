@@ -28,14 +28,19 @@ def test_a_pipeline_waits_once_in_an_outage_and_its_errors_are_true():
         for node in cluster.nodes[1:]:
             pause(node.process)
 
+        unknown = []
+
         def send(n):
             # The first commands use up the requests that may be in flight. The last find a batch that has waited long.
             time.sleep(0.03 * n if n < 20 else 2.5)
             first = ("INCR", n) if n % 2 else ("EVAL", INCREMENT, 1, n)
             # This is longer than the node's first read.
             rest = [("GET", "key"), ("INCR", "key"), ("EVAL", INCREMENT, 1, "key"), ("DBSIZE",)] * 30
-            failed, *skipped, echo = connections[n].pipeline(first, *rest, ("ECHO", "local"))
-            assert all(it.startswith(SKIPPED) for it in skipped), skipped
+            failed, *replies, echo = connections[n].pipeline(first, *rest, ("ECHO", "local"))
+            # The commands before the first DBSIZE may have been sent with the first one.
+            assert all(it.startswith(("-TIMEOUT", "-TRYAGAIN")) for it in replies[:3]), replies
+            assert all(it.startswith(SKIPPED) for it in replies[3:]), replies
+            unknown.extend(it for it in replies[1:3] if it.startswith("-TIMEOUT"))
             assert echo == b"local"
             assert not connections[n]("GET", "key").startswith(SKIPPED)
             return n, failed
@@ -44,14 +49,14 @@ def test_a_pipeline_waits_once_in_an_outage_and_its_errors_are_true():
         for node in cluster.nodes[1:]:
             node.process.send_signal(signal.SIGCONT)
         wait_for("the cluster to take writes", lambda: connections[0]("SET", "other", 1) == "+OK")
-        assert connections[0]("GET", "key") == b"1"
+        assert 1 <= int(connections[0]("GET", "key")) <= 1 + len(unknown)
         check_outcomes(connections[0], replies)
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_data_thread_answers_a_pipeline_once_in_an_outage_and_its_errors_are_true(layout):
+def test_a_long_pipeline_of_writes_waits_once_in_an_outage_and_its_errors_are_true(layout):
     with running(1, layout=layout) as cluster, Raw(cluster.nodes[0]) as raw:
-        raw.warm_up()
+        assert raw("GET", "key") is None
         for node in cluster.nodes[1:]:
             pause(node.process)
         replies = raw.pipeline(*[("INCR", n) for n in range(1500)], ("GET", "key"))
@@ -62,13 +67,13 @@ def test_a_data_thread_answers_a_pipeline_once_in_an_outage_and_its_errors_are_t
         check_outcomes(raw, dict(enumerate(replies[:-1])))
 
 
-def test_a_script_that_waited_too_long_is_refused_and_never_runs(cluster, raw):
+def test_a_script_that_waited_too_long_gets_a_true_error(cluster, raw):
     with contextlib.ExitStack() as stack:
         busy = [stack.enter_context(Raw(cluster.nodes[0])) for _ in range(16)]
         slow = "redis.call('incr', KEYS[1]); while ARGV[1] == '1' do end; return 1"
         for n, connection in enumerate(busy):
             connection.socket.sendall(encode("EVAL", slow, 1, f"{{t}}{n}", n % 2))
         replies = [it.read() for it in busy]
-    assert any(str(it).startswith("-TRYAGAIN") for it in replies)
+    assert any(str(it).startswith(("-TRYAGAIN", "-TIMEOUT")) for it in replies)
     assert raw("EVAL", INCREMENT, 1, "{t}last") == 1
     check_outcomes(raw, {f"{{t}}{n}": replies[n] for n in range(0, 16, 2)})

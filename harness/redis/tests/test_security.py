@@ -222,18 +222,13 @@ def test_the_buffers_of_one_principal_do_not_disconnect_another(cluster, admin):
         assert admin("GET", "large") == value
 
 
-def test_a_data_thread_checks_each_key_and_notices_a_revoked_token(cluster, raw, admin):
+def test_a_connection_checks_each_key_and_notices_a_revoked_token(cluster, raw, admin):
     name = log_in(cluster, raw, ["cache:read=redis0/mine/", "cache:write=redis0/mine/own/"])
-    hot = int(admin.info("stats")["tercet_hot_commands"])
     for command in [("GET", "theirs"), ("SET", "mine/shared", 1), ("EVAL", RELEASE, 1, "mine/own/lock", "token")]:
-        for _ in range(3):
-            raw.warm_up("mine/key")
         assert raw("SET", "mine/own/key", 1) == "+OK"
         assert raw(*command).startswith("-NOPERM"), command
-    assert int(admin.info("stats")["tercet_hot_commands"]) > hot
     assert admin("KEYS", "*") == [b"mine/own/key"]
-    for _ in range(3):
-        raw.warm_up("mine/key")
+    assert raw("GET", "mine/key") is None
     cluster.tool(f"auth principal remove {name}")
 
     def is_refused():

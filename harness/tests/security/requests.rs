@@ -16,6 +16,7 @@ use std::net::TcpListener;
 use wait::TIMEOUT;
 use wire::auth::{Permission, Quota, Verb};
 use wire::cache::ops::{Keyed, Op};
+use wire::cache::steps::{Action, Key, Step};
 use wire::catalog::{self, Message, Value};
 use wire::message::{CachePut, SessionOpen};
 use wire::queues::{Draft, Row};
@@ -57,9 +58,9 @@ fn expectation(name: &str) -> Expectation {
         "QueueSubscribe" => Needs(&[QueueManage, QueuePop]),
         "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
         "CacheGet" | "CacheRead" | "CacheFetch" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck"
-        | "CacheShow" | "CacheAskOwner" | "CacheFetchIn" => Needs(&[CacheRead]),
+        | "CacheShow" | "CacheAskOwner" | "CacheFetchIn" | "CacheQueries" => Needs(&[CacheRead]),
         "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
-        | "CacheUpdate" | "CacheOnce" | "CacheApply" => Needs(&[CacheWrite]),
+        | "CacheUpdate" | "CacheOnce" | "CacheApply" | "CacheCommands" | "CacheScripts" => Needs(&[CacheWrite]),
         "CacheExecute" | "CacheHold" => Needs(&[CacheRead, CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" | "CacheSetAutoEviction" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting"
@@ -147,6 +148,13 @@ impl Examples {
                 let mut ops = Vec::new();
                 Keyed { joins: false, key: b"a/{name}", op: Op::Delete }.write(&mut ops);
                 ops
+            }
+            (request, "steps") => {
+                let action = if request == "CacheQueries" { Action::Get } else { Action::Delete };
+                let mut steps = Vec::new();
+                Step { joins: false, ..Step::joined(Key::named(b"a/{name}"), action) }
+                    .write(&mut steps);
+                steps
             }
             ("CacheBatch", "writes") => {
                 let mut writes = Vec::new();

@@ -1,5 +1,5 @@
-//! The connections of a front: streams, which it adopts as open sockets and may give back, and
-//! local connections, which have no socket.
+//! The connections of a front: streams, which it adopts as open sockets, and local connections,
+//! which have no socket.
 
 use super::secure::SessionState;
 use super::{Net, Role, Socket};
@@ -81,16 +81,5 @@ impl Net {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Removes a paused stream and returns its socket, once its receive has ended and its output is
-    /// sent.
-    pub fn give_back(&mut self, now: Time, index: u32) -> Option<Socket> {
-        let conn = &mut self.conns[index as usize];
-        assert!(conn.role == Role::Stream && conn.is_paused, "no new receive starts");
-        if conn.pending_ops > 0 || conn.unsent_bytes() > 0 {
-            return None;
-        }
-        Some(self.take_socket(now, index))
     }
 }

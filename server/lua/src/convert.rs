@@ -113,6 +113,7 @@ impl Converter<'_> {
         match (reply, self.protocol) {
             (Reply::Status(text), _) => self.tagged(&tags.ok, lua.create_string(text)?),
             (Reply::Error(text), _) => self.tagged(&tags.err, lua.create_string(text)?),
+            (Reply::Encoded(_), _) => unreachable!("only a whole script has an encoded reply"),
             (Reply::Integer(integer), _) => Ok(Value::Number(*integer as f64)),
             (Reply::Bulk(text), _) | (Reply::BigNumber(text) | Reply::Verbatim(_, text), Resp2) => {
                 lua.create_string(text).map(Value::String)

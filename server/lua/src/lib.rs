@@ -22,7 +22,6 @@ use resp::Reply;
 
 pub use sandbox::Sandbox;
 pub use script::Script;
-pub use simple::Program;
 
 /// The resource limits for running or compiling one script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,8 +30,9 @@ pub struct Limits {
     /// same limit applies separately to memory outside that heap: the arguments of all commands,
     /// the reply, and the buffers of library functions.
     pub memory_bytes: usize,
-    /// The limit on elapsed time, including the time spent in the `Host`'s commands. The clock is
-    /// read every few Lua instructions. See also [`Sandbox::on_deadline`].
+    /// The limit on elapsed time, including the time spent in the `Host`'s commands, but not the
+    /// time for which they wait. The clock is read every few Lua instructions. See also
+    /// [`Sandbox::on_deadline`].
     pub time: Duration,
 }
 
@@ -47,6 +47,11 @@ pub trait Host {
     /// Runs one command. `command` is its name and arguments, and is never empty. The reply has
     /// RESP3 types, and a failure is a [`Reply::Error`].
     fn call(&mut self, command: &[Bytes]) -> Reply;
+
+    /// Returns the time for which commands have waited for their keys since the last call of this.
+    fn take_wait(&mut self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The result of running a script.

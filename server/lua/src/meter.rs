@@ -2,7 +2,7 @@
 //! Lua heap.
 
 use std::cell::Cell;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mlua::{Error, LuaString, Result};
 use resp::Reply;
@@ -48,6 +48,12 @@ impl Meter {
     pub fn start(&self) -> Instant {
         self.started.set(Instant::now());
         self.bytes.set(0);
+        self.started.get() + self.limits.time
+    }
+
+    /// Moves the deadline of the run by the time for which it has waited, and returns it.
+    pub fn postpone(&self, waited: Duration) -> Instant {
+        self.started.update(|started| started + waited);
         self.started.get() + self.limits.time
     }
 

@@ -13,7 +13,7 @@ use resp::{Protocol, Reply};
 use crate::compile::{Compiler, SCRIPT_CHUNK};
 use crate::convert::{self, Converter, Tags};
 use crate::library::{self, Context};
-use crate::meter::Exceeded;
+use crate::meter::{Exceeded, Meter};
 use crate::{Host, Limits, Outcome, Script, failure};
 
 /// The number of Lua instructions between time-limit checks. It is low because one instruction can
@@ -104,9 +104,11 @@ impl Sandbox {
         // itself.
         let seed = self.seed;
         self.seed = seed.wrapping_add(1);
+        let on_deadline = self.on_deadline;
         self.metered(|interpreter| match interpreter.function(script)? {
             Ok(function) => {
                 interpreter.context.reset(seed);
+                let host = &mut Patient { host, meter: &interpreter.context.meter, on_deadline };
                 interpreter.run(function, script.sha(), keys, args, host)
             }
             Err(error) => Ok(error),
@@ -272,6 +274,24 @@ impl Interpreter {
             self.retained_bytes = self.lua.used_memory();
         }
         Ok(())
+    }
+}
+
+/// A host whose waits do not count against the time limit.
+struct Patient<'a> {
+    host: &'a mut dyn Host,
+    meter: &'a Meter,
+    on_deadline: fn(Instant),
+}
+
+impl Host for Patient<'_> {
+    fn call(&mut self, command: &[Bytes]) -> Reply {
+        let reply = self.host.call(command);
+        let waited = self.host.take_wait();
+        if !waited.is_zero() {
+            (self.on_deadline)(self.meter.postpone(waited));
+        }
+        reply
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use resp::{Reply, Shortcut};
 
-use crate::Program;
+use crate::simple::Program;
 
 /// Shebang flags that are accepted and ignored, because they concern Redis server states that
 /// Tercet does not have.
@@ -21,7 +21,6 @@ struct Shared {
     source: Bytes,
     sha: String,
     shebang: Result<Shebang, String>,
-    simple: OnceLock<Option<Program>>,
     shortcut: OnceLock<Option<Arc<Shortcut>>>,
 }
 
@@ -41,7 +40,6 @@ impl Script {
             shebang: Shebang::parse(&source),
             source,
             sha,
-            simple: OnceLock::new(),
             shortcut: OnceLock::new(),
         }))
     }
@@ -49,6 +47,11 @@ impl Script {
     /// The SHA-1 digest of the source, as 40 lowercase hexadecimal digits.
     pub fn sha(&self) -> &str {
         &self.0.sha
+    }
+
+    /// The same digest, as a step names the script.
+    pub fn digest(&self) -> &[u8; 40] {
+        self.0.sha.as_bytes().as_array().expect("a SHA-1 digest has 20 bytes")
     }
 
     /// The source, including any shebang line.
@@ -62,15 +65,12 @@ impl Script {
         self.0.shebang.as_ref().is_ok_and(|shebang| shebang.no_writes)
     }
 
-    /// The script as a program that needs no sandbox, if it is simple enough.
-    pub fn simple(&self) -> Option<&Program> {
-        self.0.simple.get_or_init(|| Program::parse(self.body().ok()?)).as_ref()
-    }
-
-    /// The script as operations for a shard, if it has that form and may write.
+    /// The script as steps for a shard, if it has that form and may write.
     pub fn shortcut(&self) -> Option<&Arc<Shortcut>> {
-        let derive =
-            || self.simple().filter(|_| !self.is_read_only())?.shortcut(self.sha()).map(Arc::new);
+        let derive = || {
+            let body = self.body().ok().filter(|_| !self.is_read_only())?;
+            Program::parse(body)?.shortcut(self.sha()).map(Arc::new)
+        };
         self.0.shortcut.get_or_init(derive).as_ref()
     }
 

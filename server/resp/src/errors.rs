@@ -4,7 +4,7 @@
 use crate::Reply;
 use bytes::Bytes;
 use wire::Code;
-use wire::cache::ops::Failure;
+use wire::cache::steps::results::Failure;
 
 const fn error(text: &'static str) -> Reply {
     Reply::Error(Bytes::from_static(text.as_bytes()))
@@ -14,8 +14,6 @@ const fn error(text: &'static str) -> Reply {
 pub const SYNTAX: Reply = error("ERR syntax error");
 /// The error for an argument or a value that is not an integer.
 pub const NOT_INTEGER: Reply = error("ERR value is not an integer or out of range");
-/// The error for an argument or a value that is not a number.
-pub const NOT_FLOAT: Reply = error("ERR value is not a valid float");
 /// The error for a write that would make a value too large.
 pub const VALUE_TOO_LARGE: Reply = error("ERR string exceeds maximum allowed size (1 MiB)");
 /// The error for a value that leaves no room for the header of its [abbreviated key](crate::key).
@@ -24,9 +22,10 @@ pub const ENTRY_TOO_LARGE: Reply =
 /// A command exceeded the size limits, and was discarded without being parsed.
 pub const COMMAND_TOO_LARGE: Reply =
     error("ERR string exceeds maximum allowed size (1 MiB for an argument, 32 MiB for a command)");
-/// The error for a group of atomic operations that does not fit in one log entry.
+/// The error for a group of atomic operations that does not fit in one log entry, and cannot be
+/// staged.
 pub const GROUP_TOO_LARGE: Reply = error(
-    "ERR the keys that must be handled atomically exceed 256 operations or 1 MiB. Use fewer keys with one {tag}",
+    "ERR the keys that must be handled atomically exceed what one log entry holds. Use fewer keys, or give them one {tag}",
 );
 /// The error for a group that is too large to be staged.
 pub const STAGED_TOO_LARGE: Reply =
@@ -50,31 +49,82 @@ const OOM_SENTENCE: &[u8] = b"OOM command not allowed when used memory > 'maxmem
 /// Every attempt of a transaction conflicted with a concurrent write.
 pub const CONTENDED: Reply =
     error("TRYAGAIN the keys changed during every attempt, and nothing was written");
-/// A transaction waited too long for its keys, for earlier transactions, or for a Lua thread.
+/// A command waited too long for its turn.
 pub const OVERDUE: Reply =
     error("TRYAGAIN the node or the shard was busy for too long, and nothing was written");
-/// A transaction has started, but has not committed in time.
+/// A command was sent, but has not been answered in time.
 pub const UNFINISHED: Reply =
     error("TIMEOUT the command did not finish in time, and may still be applied");
 /// The error for the rest of a pipeline after a timeout.
 pub const SKIPPED: Reply = error("TRYAGAIN an earlier request timed out, so this one was not sent");
 /// The error for a script that is not loaded.
 pub const NOSCRIPT: Reply = error("NOSCRIPT No matching script. Please use EVAL.");
+/// A split has put the keys of one request into different shards.
+pub const MOVED: Reply = error("TRYAGAIN a split has moved some of the keys");
 
-/// Converts the failure of an operation to a Redis error reply.
+/// The beginning of the error for a command whose parts had different outcomes.
+const IN_PART: &[u8] = b"ERR the command was applied to only some of its keys: ";
+/// The error for a command whose share of the memory pool is in use.
+pub const BUFFERS_IN_USE: Reply = error(
+    "TRYAGAIN the Redis clients of this principal or node have used up their buffers. Retry, or raise --memory",
+);
+/// The beginning of the error for a command that the memory pool cannot hold even alone.
+const POOL_TOO_SMALL: &str = "OOM this needs more than the";
+
+/// Converts the failure of a step to a Redis error reply.
 pub fn of_failure(failure: Failure) -> Reply {
     match failure {
-        Failure::Conflict => CONTENDED,
-        Failure::Full => OOM,
         Failure::NotInteger => NOT_INTEGER,
         Failure::Overflow => error("ERR increment or decrement would overflow"),
+        Failure::NotFloat => error("ERR value is not a valid float"),
+        Failure::NotFinite => error("ERR increment would produce NaN or Infinity"),
         Failure::TooLarge => VALUE_TOO_LARGE,
+        Failure::TooLargeWithHeader => ENTRY_TOO_LARGE,
+        Failure::Absent => error("ERR no such key"),
     }
+}
+
+/// The error for a command that needs more of the memory pool than its `limit` bytes.
+pub fn pool_too_small(limit: usize) -> Reply {
+    Reply::error(format!(
+        "{POOL_TOO_SMALL} {} MiB that the node's memory pool has for it. Use fewer keys at once, or raise --memory",
+        limit >> 20
+    ))
+}
+
+/// True if the node's memory pool has refused a command.
+pub fn is_memory_shortage(reply: &Reply) -> bool {
+    *reply == BUFFERS_IN_USE || starts_with(reply, POOL_TOO_SMALL.as_bytes())
+}
+
+/// The error for a missing permission.
+pub fn denied(denial: &str) -> Reply {
+    Reply::error(format!("NOPERM {denial}"))
+}
+
+/// The error for a write of which only a part was applied, because the rest failed with `cause`.
+pub fn in_part(cause: &Reply) -> Reply {
+    Reply::error([IN_PART, cause.error_text().unwrap_or_default()].concat())
+}
+
+/// True if a write with this reply may have been applied.
+pub fn is_timeout(reply: &Reply) -> bool {
+    starts_with(reply, b"TIMEOUT")
+}
+
+/// True if a command, or a part of it, failed because a shard was unreachable or busy.
+pub fn is_unavailable(reply: &Reply) -> bool {
+    let cause = reply.error_text().map(|it| it.strip_prefix(IN_PART).unwrap_or(it));
+    cause.is_some_and(|it| it.starts_with(b"TIMEOUT") || it.starts_with(b"TRYAGAIN"))
+}
+
+fn starts_with(reply: &Reply, start: &[u8]) -> bool {
+    reply.error_text().is_some_and(|text| text.starts_with(start))
 }
 
 /// True for [`OOM`], with or without a node's explanation.
 pub fn is_oom(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with(OOM_SENTENCE))
+    starts_with(reply, OOM_SENTENCE)
 }
 
 /// Replaces the general advice in an [`OOM`] with a node's `explanation`, if there is one. Returns
@@ -93,6 +143,7 @@ pub fn explained(reply: Reply, explanation: &[u8]) -> Reply {
 /// effect. After any other error, the request had no effect.
 pub fn of_code(code: Code, text: &str) -> Reply {
     let word = match code {
+        Code::BatchApart => return MOVED,
         Code::OutcomeUnknown | Code::SessionUnknown => "TIMEOUT",
         Code::NotReady | Code::LayoutChanged => "LOADING",
         Code::OverBudget | Code::StateFull | Code::NamespaceFull => "OOM",
@@ -114,7 +165,7 @@ pub fn subcommand(command: &str, name: &[u8]) -> Reply {
     Reply::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
 }
 
-pub(crate) fn unknown_command(args: &[Bytes]) -> Reply {
+pub(crate) fn unknown_command(args: &[&[u8]]) -> Reply {
     let mut shown = String::new();
     for arg in &args[1..] {
         if shown.len() >= QUOTED_BYTES_MAX {
@@ -122,7 +173,7 @@ pub(crate) fn unknown_command(args: &[Bytes]) -> Reply {
         }
         shown += &format!("'{}' ", quote(arg));
     }
-    let name = quote(&args[0]);
+    let name = quote(args[0]);
     Reply::error(format!("ERR unknown command '{name}', with args beginning with: {shown}"))
 }
 

@@ -1,44 +1,48 @@
 //! The Redis protocol and its commands, without I/O. The server's Redis port is built on this
 //! crate.
 //!
-//! A [`Parser`] splits a connection's bytes into commands, and [`Spec::parse`] turns each into a
-//! [`Command`]. A command on keys consists of [`Part`]s, which run in one of three ways:
+//! A [`Parser`] splits a connection's bytes into words, and [`Spec::parse`] turns those into a
+//! [`Command`]. A command on keys adds [steps](wire::cache::steps) to a [`Plan`]. Its shard runs
+//! them, and a [`Shape`] turns their results into the reply.
 //!
-//! | parts | how they run |
+//! | module | job |
 //! |---|---|
-//! | only reads | on entries that were fetched from their shard |
-//! | only [operations](wire::cache::ops), such as `SET` and `INCR` | in the shard's log, without a read |
-//! | others, such as `GETSET` and scripts | on an [`Overlay`] of fetched entries, which is committed if none of them has changed |
+//! | [`script`] | runs steps with scripts on a copy of their keys, and returns their effects |
+//! | [`shortcut`] | replaces the scripts of locks and rate limiters with steps |
+//! | [`staged`] | runs what exceeds one log entry, and everything below feature level 24 |
+//! | [`convert`] | renames all keys for another layout |
 //!
-//! Three modules cover the rest. [`hot`] parses the most frequent commands without allocating.
-//! [`held`] runs atomic groups that are too large for one request. [`convert`] renames all keys for
-//! another layout. The last two reach the cluster through the trait [`Shards`], which the server
-//! and the simulator implement.
+//! The last two reach the cluster through the trait [`Shards`], which the server and the simulator
+//! implement.
 
 mod command;
 pub mod convert;
-mod data;
 pub mod errors;
 mod glob;
-pub mod held;
-pub mod hot;
+pub mod key;
 mod number;
 mod parse;
+mod plan;
 mod reply;
-mod script_host;
+pub mod script;
+mod shape;
 mod shards;
 pub mod shortcut;
+pub mod staged;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Command, Context, Flag, Hello, Keyspace, ScriptCommand, Spec};
-pub use data::key::{self, Key};
-pub use data::{Class, Combine, Data, Eval, GROUP_BYTES_MAX, Overlay, Part, Stored, group_by_tag};
+pub use command::{
+    Args, COMMANDS, Command, Context, Eval, Flag, Hello, Keyspace, ReplyMode, ScriptCommand, Spec,
+};
 pub use glob::Pattern;
+pub use key::Key;
 pub use number::format_double;
-pub use parse::{Frame, Parser};
-pub use reply::{Protocol, Reply};
-pub use script_host::ScriptHost;
+pub use parse::{Frame, Parser, WORD_BYTES};
+pub use plan::{Plan, Traits, Unit, decoded};
+pub use reply::{Protocol, Reply, array_header};
+pub use script::GROUP_BYTES_MAX;
+pub use shape::{Form, Shape, next as next_result};
 pub use shards::{Fault, Shards};
 pub use shortcut::Shortcut;
 

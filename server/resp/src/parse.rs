@@ -1,13 +1,13 @@
 //! Splits a client's bytes into Redis commands. A command is a RESP array of byte strings, or an
 //! inline command: a line of words as typed into a terminal.
 //!
-//! The parser keeps its position between reads, so it takes linear time even if a command arrives
-//! in many small pieces. An oversized command is discarded as it arrives instead of being buffered,
-//! so the client can get an error and keep its connection. `docs/internals/design.md` compares this
-//! parser with a general-purpose one.
+//! The parser copies nothing, and keeps its position between reads. So it takes linear time even if
+//! a command arrives in many small pieces. An oversized command is discarded as it arrives instead
+//! of being buffered, so the client can get an error and keep its connection.
+//! `docs/internals/design.md` compares this parser with a general-purpose one.
 
 use crate::Reply;
-use bytes::{Buf, Bytes, BytesMut};
+use std::ops::Range;
 use wire::cache::ops::parse_integer;
 use wire::limits::VALUE_BYTES_MAX;
 
@@ -16,76 +16,99 @@ const COMMAND_BYTES_MAX: usize = 32 << 20;
 /// The maximum memory of one command's arguments, in bytes, while the client still has to
 /// authenticate.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
+/// The memory that an argument counts as besides its own bytes.
+pub const WORD_BYTES: usize = 32;
 /// The maximum declared length of an argument, in bytes. A longer one is a protocol error, as in
 /// Redis.
 const BULK_BYTES_MAX: i64 = 512 << 20;
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a length header, in bytes: a type byte, an `i64` and CRLF.
 const HEADER_BYTES_MAX: usize = 23;
+/// The number of words for which the parser keeps its memory between commands.
+const KEPT_WORDS: usize = 256;
 
-/// One unit of input from a client.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// The result of parsing the start of a client's input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Frame {
-    /// A command's name and arguments. It is never empty.
-    Command(Vec<Bytes>),
-    /// A command that exceeded the limits, and was dropped.
-    Oversized,
+    /// The input starts with a command of this many bytes, which has at least one word. The caller
+    /// may drop those bytes, or have the command parsed again later.
+    Command(usize),
+    /// The caller must drop this many bytes, with which a command that exceeded the limits ends.
+    Oversized(usize),
+    /// The caller must drop this many bytes, which belong to no command that can run.
+    Skipped(usize),
+    /// More input is needed.
+    Incomplete,
 }
 
-/// The parser of one connection's commands. It keeps a partly received command between calls.
+/// The parser of one connection's commands.
 #[derive(Default, Debug)]
 pub struct Parser {
     /// True if commands are limited to 16 KiB, because the client still has to authenticate.
     pub is_restricted: bool,
-    args: Vec<Bytes>,
+    /// The positions of the words in the input, or in `unescaped` if the command is inline.
+    words: Vec<Range<usize>>,
+    unescaped: Option<Vec<u8>>,
+    /// The number of bytes of the input that have been parsed.
+    at: usize,
     /// The number of arguments of the current command that have not been read yet.
     missing: usize,
-    /// The number of bytes still to consume of the current argument, or `None` until its length
-    /// header is read.
+    /// The number of bytes still to come of the current argument, or `None` until its length header
+    /// is read.
     bulk: Option<usize>,
     held_bytes: usize,
     is_oversized: bool,
 }
 
 impl Parser {
-    /// Consumes bytes from `input`, and returns the next complete frame. Returns `None` if more
-    /// input is needed. The parser then keeps the arguments read so far for the next call.
+    /// Parses the start of `input`. After [`Frame::Incomplete`], the next input must start with the
+    /// same bytes.
     ///
     /// # Errors
     /// The reply to a protocol error. The connection must be closed after it.
-    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, Reply> {
-        while self.missing == 0 {
+    #[inline]
+    pub fn next(&mut self, input: &[u8]) -> Result<Frame, Reply> {
+        if self.missing == 0 {
             match input.first() {
-                None => return Ok(None),
-                Some(b'*') => {
-                    let Some(count) = header(input, "invalid multibulk length")? else {
-                        return Ok(None);
-                    };
-                    let count = i32::try_from(count.max(0));
-                    self.missing =
-                        count.map_err(|_| malformed("invalid multibulk length"))? as usize;
-                    self.args = Vec::with_capacity(self.missing.min(16));
-                }
-                Some(_) => match inline(input)? {
-                    Some(words) if words.is_empty() => {}
-                    words => return Ok(words.map(Frame::Command)),
-                },
+                None => return Ok(Frame::Incomplete),
+                Some(b'*') => {}
+                Some(_) => return self.next_inline(input),
             }
+
+            let Some((count, length)) = header(input, "invalid multibulk length")? else {
+                return Ok(Frame::Incomplete);
+            };
+            let count = i32::try_from(count.max(0));
+            self.missing = count.map_err(|_| malformed("invalid multibulk length"))? as usize;
+            if self.missing == 0 {
+                return Ok(Frame::Skipped(length));
+            }
+            self.begin_command(length);
         }
+
         while self.missing > 0 {
-            if !self.take_argument(input)? {
-                return Ok(None);
+            let is_complete = self.take_argument(input)?;
+            if !is_complete {
+                let skips = self.is_oversized && self.at > 0;
+                let skipped = skips.then(|| std::mem::take(&mut self.at));
+                return Ok(skipped.map_or(Frame::Incomplete, Frame::Skipped));
             }
             self.missing -= 1;
         }
+
         self.held_bytes = 0;
-        Ok(Some(match std::mem::take(&mut self.is_oversized) {
-            true => Frame::Oversized,
-            false => Frame::Command(std::mem::take(&mut self.args)),
-        }))
+        let was_oversized = std::mem::take(&mut self.is_oversized);
+        Ok(if was_oversized { Frame::Oversized(self.at) } else { Frame::Command(self.at) })
     }
 
-    /// True if the parser has consumed only a part of a command.
+    /// The words of the command that was just parsed from `input`.
+    #[inline]
+    pub fn words<'a>(&'a self, input: &'a [u8]) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        let source = self.unescaped.as_deref().unwrap_or(input);
+        self.words.iter().map(move |range| &source[range.clone()])
+    }
+
+    /// True if the parser has seen only a part of a command.
     pub fn is_inside_command(&self) -> bool {
         self.missing > 0
     }
@@ -96,26 +119,49 @@ impl Parser {
         self.held_bytes
     }
 
-    /// Consumes one argument from `input`. Returns false if the argument is not complete yet.
-    fn take_argument(&mut self, input: &mut BytesMut) -> Result<bool, Reply> {
-        let mut length = match (self.bulk.take(), input.first()) {
+    /// Frees the memory that a large command has left.
+    #[inline]
+    pub fn trim(&mut self) {
+        if self.missing == 0 {
+            self.begin_command(0);
+        }
+    }
+
+    #[inline]
+    fn begin_command(&mut self, at: usize) {
+        self.at = at;
+        self.words.clear();
+        self.words.shrink_to(KEPT_WORDS);
+        self.unescaped = None;
+    }
+
+    /// Parses one argument. Returns false if the argument is not complete yet.
+    #[inline(always)]
+    fn take_argument(&mut self, input: &[u8]) -> Result<bool, Reply> {
+        let mut length = match (self.bulk.take(), input.get(self.at)) {
             (Some(length), _) => length,
             (None, None) => return Ok(false),
-            (None, Some(b'$')) => match header(input, "invalid bulk length")? {
+            (None, Some(b'$')) => match header(&input[self.at..], "invalid bulk length")? {
                 None => return Ok(false),
-                Some(length @ 0..=BULK_BYTES_MAX) => self.admit(length as usize)?,
+                Some((length @ 0..=BULK_BYTES_MAX, header_bytes)) => {
+                    self.at += header_bytes;
+                    self.admit(length as usize)?
+                }
                 Some(_) => return Err(malformed("invalid bulk length")),
             },
             (None, Some(other)) => {
                 return Err(malformed(&format!("expected '$', got '{}'", other.escape_ascii())));
             }
         };
+
         if self.is_oversized {
-            let dropped = length.min(input.len());
-            input.advance(dropped);
+            let dropped = length.min(input.len() - self.at);
+            self.at += dropped;
             length -= dropped;
         }
-        match input.get(length..length + 2) {
+
+        let end = self.at + length;
+        match input.get(end..end + 2) {
             None => {
                 self.bulk = Some(length);
                 return Ok(false);
@@ -123,57 +169,80 @@ impl Parser {
             Some(b"\r\n") => {}
             Some(_) => return Err(malformed("an argument is longer than its announced length")),
         }
-        let argument = input.split_to(length).freeze();
-        input.advance(2);
+
         if !self.is_oversized {
-            self.args.push(argument);
+            self.words.push(self.at..end);
         }
+        self.at = end + 2;
         Ok(true)
     }
 
+    #[inline(always)]
     fn admit(&mut self, length: usize) -> Result<usize, Reply> {
-        self.held_bytes += length + size_of::<Bytes>();
+        self.held_bytes += length + WORD_BYTES;
         if self.is_restricted && self.held_bytes > LOGIN_BYTES_MAX {
             return Err(malformed("unauthenticated bulk length"));
         }
+
         if self.is_oversized || length > VALUE_BYTES_MAX || self.held_bytes > COMMAND_BYTES_MAX {
-            (self.is_oversized, self.args, self.held_bytes) = (true, Vec::new(), 0);
+            self.is_oversized = true;
+            self.words = Vec::new();
+            self.held_bytes = 0;
         }
         Ok(length)
     }
+
+    /// Parses an inline command: one line of words separated by whitespace.
+    #[cold]
+    fn next_inline(&mut self, input: &[u8]) -> Result<Frame, Reply> {
+        let start = &input[..input.len().min(INLINE_BYTES_MAX)];
+        let Some(end) = memchr::memchr(b'\n', start) else {
+            let may_grow = start.len() < INLINE_BYTES_MAX;
+            return may_grow
+                .then_some(Frame::Incomplete)
+                .ok_or(malformed("too big inline request"));
+        };
+
+        self.begin_command(end + 1);
+        let unescaped = self.unescaped.insert(Vec::new());
+        let mut rest = input[..end].trim_ascii();
+        while !rest.is_empty() {
+            let (text, after) =
+                word(rest).ok_or_else(|| malformed("unbalanced quotes in request"))?;
+            self.words.push(unescaped.len()..unescaped.len() + text.len());
+            unescaped.extend(text);
+            rest = after.trim_ascii_start();
+        }
+        Ok(if self.words.is_empty() { Frame::Skipped(end + 1) } else { Frame::Command(end + 1) })
+    }
 }
 
+#[cold]
 fn malformed(what: &str) -> Reply {
     Reply::error(format!("ERR Protocol error: {what}"))
 }
 
-/// Consumes a header line such as `*3` or `$5`, and returns its number.
-#[inline]
-fn header(input: &mut BytesMut, invalid: &str) -> Result<Option<i64>, Reply> {
+/// Parses a header line such as `*3` or `$5`. Returns its number and its length.
+#[inline(always)]
+fn header(input: &[u8], invalid: &str) -> Result<Option<(i64, usize)>, Reply> {
+    let digit = |byte: &u8| i64::from(byte - b'0');
+    match input {
+        [_, only @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((digit(only), 4))),
+        [_, high @ b'1'..=b'9', low @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Ok(Some((10 * digit(high) + digit(low), 5)))
+        }
+        _ => long_header(input, invalid),
+    }
+}
+
+fn long_header(input: &[u8], invalid: &str) -> Result<Option<(i64, usize)>, Reply> {
     let start = &input[..input.len().min(HEADER_BYTES_MAX)];
     let Some(end) = start.iter().position(|byte| *byte == b'\n') else {
         return if start.len() < HEADER_BYTES_MAX { Ok(None) } else { Err(malformed(invalid)) };
     };
-    let number = start[1..end].strip_suffix(b"\r").and_then(parse_integer);
-    input.advance(end + 1);
-    number.map(Some).ok_or_else(|| malformed(invalid))
-}
 
-/// Consumes an inline command: one line of words separated by whitespace.
-fn inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Reply> {
-    let start = &input[..input.len().min(INLINE_BYTES_MAX)];
-    let Some(end) = memchr::memchr(b'\n', start) else {
-        let may_grow = start.len() < INLINE_BYTES_MAX;
-        return if may_grow { Ok(None) } else { Err(malformed("too big inline request")) };
-    };
-    let line = input.split_to(end + 1);
-    let (mut rest, mut words) = (line.trim_ascii(), Vec::new());
-    while !rest.is_empty() {
-        let (text, after) = word(rest).ok_or_else(|| malformed("unbalanced quotes in request"))?;
-        words.push(text.into());
-        rest = after.trim_ascii_start();
-    }
-    Ok(Some(words))
+    let number = start[1..end].strip_suffix(b"\r").and_then(parse_integer);
+    number.map(|it| Some((it, end + 1))).ok_or_else(|| malformed(invalid))
 }
 
 /// Parses one word of an inline command, and returns it with the remaining input. Returns `None` if
@@ -216,20 +285,37 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 mod tests {
     use super::*;
 
-    fn parse(bytes: &[u8], piece: usize) -> Result<Vec<Frame>, Reply> {
-        let (mut parser, mut input, mut frames) = (Parser::default(), BytesMut::new(), Vec::new());
+    /// The words of a command, or `None` for an oversized one.
+    type Words = Option<Vec<Vec<u8>>>;
+
+    fn parse(bytes: &[u8], piece: usize) -> Result<Vec<Words>, Reply> {
+        let (mut parser, mut input, mut commands) = (Parser::default(), Vec::new(), Vec::new());
         for piece in bytes.chunks(piece) {
             input.extend_from_slice(piece);
-            while let Some(frame) = parser.next(&mut input)? {
-                frames.push(frame);
+            loop {
+                let frame = parser.next(&input)?;
+                let (Frame::Command(used) | Frame::Oversized(used) | Frame::Skipped(used)) = frame
+                else {
+                    break;
+                };
+                match frame {
+                    Frame::Command(_) => {
+                        commands.push(Some(parser.words(&input).map(Vec::from).collect()))
+                    }
+                    Frame::Oversized(_) => commands.push(None),
+                    _ => {}
+                }
+                input.drain(..used);
             }
-            assert!(input.len() + parser.held_bytes() <= COMMAND_BYTES_MAX + 2 * VALUE_BYTES_MAX);
+            assert!(
+                input.len().max(parser.held_bytes()) <= COMMAND_BYTES_MAX + 2 * VALUE_BYTES_MAX
+            );
         }
-        Ok(frames)
+        Ok(commands)
     }
 
-    fn command(words: &[&'static str]) -> Frame {
-        Frame::Command(words.iter().map(|it| Bytes::from(*it)).collect())
+    fn command(words: &[&str]) -> Words {
+        Some(words.iter().map(|it| Vec::from(*it)).collect())
     }
 
     #[test]
@@ -249,7 +335,7 @@ mod tests {
             let argument = format!("${length}\r\n{}\r\n", "x".repeat(length));
             let bytes = format!("*{}\r\n{}$1\r\ny\r\nPING\r\n", count + 1, argument.repeat(count));
             let frames = parse(bytes.as_bytes(), 100_000).unwrap();
-            assert_eq!(frames, [Frame::Oversized, command(&["PING"])]);
+            assert_eq!(frames, [None, command(&["PING"])]);
         }
     }
 
@@ -270,6 +356,6 @@ mod tests {
             assert_eq!(parse(bytes.as_bytes(), 4096), Err(malformed(why)));
         }
         let mut restricted = Parser { is_restricted: true, ..Parser::default() };
-        assert!(restricted.next(&mut BytesMut::from("*1\r\n$20000\r\n")).is_err());
+        assert!(restricted.next(b"*1\r\n$20000\r\n").is_err());
     }
 }

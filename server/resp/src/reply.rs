@@ -43,6 +43,8 @@ pub enum Reply {
     /// Text tagged with a three-letter format name, such as `txt`. RESP2 encodes it as a plain byte
     /// string.
     Verbatim([u8; 3], Bytes),
+    /// A reply that is already encoded in its connection's protocol.
+    Encoded(Bytes),
 }
 
 impl Reply {
@@ -69,6 +71,11 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
+    /// The text of an error.
+    pub fn error_text(&self) -> Option<&[u8]> {
+        if let Reply::Error(text) = self { Some(text) } else { None }
+    }
+
     /// The reply's memory use in bytes. A shared buffer is counted each time that it occurs.
     pub fn size(&self) -> usize {
         let content = match self {
@@ -76,6 +83,7 @@ impl Reply {
             | Reply::Error(bytes)
             | Reply::Bulk(bytes)
             | Reply::BigNumber(bytes)
+            | Reply::Encoded(bytes)
             | Reply::Verbatim(_, bytes) => bytes.len(),
             Reply::Array(items) | Reply::Set(items) => items.iter().map(Reply::size).sum(),
             Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.size() + value.size()).sum(),
@@ -90,6 +98,7 @@ impl Reply {
         match (self, protocol) {
             (Reply::Status(text), _) => line(b'+', text, out),
             (Reply::Error(text), _) => line(b'-', text, out),
+            (Reply::Encoded(bytes), _) => out.extend_from_slice(bytes),
             (Reply::Integer(number), _) => header(b':', *number, out),
             (Reply::Bulk(bytes), _)
             | (Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes), Resp2) => bulk(bytes, out),
@@ -137,6 +146,12 @@ fn header(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
     out.push(kind);
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
     out.extend_from_slice(b"\r\n");
+}
+
+/// Encodes the start of an array, whose `length` elements must follow.
+#[inline]
+pub fn array_header(length: usize, out: &mut Vec<u8>) {
+    header(b'*', length, out);
 }
 
 /// Encodes a byte string.

@@ -1,17 +1,17 @@
 //! The interface through which procedures of several steps reach the cluster, and their reads and
 //! writes of many keys.
 
-use crate::{Reply, Stored, errors};
+use crate::{Reply, errors};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 use wire::Code;
 use wire::bytes::Reader;
-use wire::cache::ops::{self, Keyed, OP_BYTES, Op, Outcome};
+use wire::cache::ops::{self, Keyed, NO_EXPIRY, OP_BYTES, Op, Outcome, Ttl};
 use wire::cache::redis::{DATABASES, Epoch, Usage};
 use wire::cache::{Fetched, put_key};
-use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
-use wire::message::{CacheFetchIn, CacheRequest, CacheUsage};
+use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, APPLY_TTL_MS_MAX};
+use wire::message::{CacheFetch, CacheFetchIn, CacheRequest, CacheUsage};
 use wire::queues::{Receipt, Row};
 
 /// The maximum number of requests that one procedure has in flight.
@@ -76,11 +76,37 @@ impl From<Fault> for Reply {
     }
 }
 
+/// A key's cache entry, as fetched from its shard.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Stored {
+    /// The version that was fetched; 0 = there was no entry.
+    pub version: u64,
+    /// The remaining TTL in milliseconds: 0 if there is no entry, [`NO_EXPIRY`] if it has no TTL.
+    pub left_ms: u64,
+    /// The value.
+    pub value: Bytes,
+}
+
+impl Stored {
+    /// The remaining TTL, in the form that a put takes.
+    pub(crate) fn ttl(&self) -> Ttl {
+        match self.left_ms {
+            NO_EXPIRY => Ttl::None,
+            left_ms => Ttl::Ms(left_ms.min(APPLY_TTL_MS_MAX)),
+        }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.left_ms > 0
+    }
+}
+
 /// Reads keys of one shard in as many requests as it takes, and passes each entry with its key's
-/// index and the shard's mark to `each`.
+/// index and the shard's mark to `each`. `epoch` is `None` below feature level 22.
 pub(crate) async fn fetch_each<E: From<Fault>>(
     shards: &impl Shards,
-    (epoch, hold): (Epoch, u64),
+    epoch: Option<Epoch>,
+    hold: u64,
     keys: &[impl AsRef<[u8]>],
     mut each: impl FnMut(usize, u64, Stored) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -95,8 +121,14 @@ pub(crate) async fn fetch_each<E: From<Fault>>(
             keys[range.start + 1..range.end]
                 .iter()
                 .for_each(|key| put_key(&mut more, key.as_ref()));
-            let fetch = CacheFetchIn { epoch: epoch.0, hold, key, more: &more };
-            sent.push_back((range, shards.request(None, CacheRequest::CacheFetchIn(fetch))));
+            let more = &more[..];
+            let fetch = match epoch {
+                Some(Epoch(epoch)) => {
+                    CacheRequest::CacheFetchIn(CacheFetchIn { epoch, hold, key, more })
+                }
+                None => CacheRequest::CacheFetch(CacheFetch { key, more }),
+            };
+            sent.push_back((range, shards.request(None, fetch)));
         }
         let Some((mut range, call)) = sent.pop_front() else { return Ok(()) };
         let (mark, rows) = call.await?;

@@ -1,23 +1,28 @@
-//! Shortcuts: scripts that a shard can run as one or two operations on one key, so that they take
-//! one round trip.
+//! Shortcuts: scripts on one key that a shard can run as up to three steps, without Lua.
 //!
-//! | form | operations |
+//! | form | steps |
 //! |---|---|
-//! | compare, and then delete or expire | the write, on condition of the value |
-//! | count, and then expire | the addition, and the write, on condition of the sum or only of success |
+//! | compare, and then delete or expire | a test of the value, and the write if it is true |
+//! | count, and then expire | the addition, perhaps a test of the sum, and the write |
 //!
 //! The `lua` crate derives a shortcut from a script's meaning. Here it is applied to a call's
 //! arguments.
 
-use crate::{Reply, errors, hot};
+use crate::plan::Place;
+use crate::shape::next;
+use crate::{Args, Plan, Reply, errors};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use wire::cache::ops::{Failure, IfValue, Keyed, OP_BYTES, Op, Outcome, parse_integer};
+use wire::bytes::Reader;
+use wire::cache::ops::{TtlWhen, parse_integer};
+use wire::cache::steps::Action;
+use wire::cache::steps::results::Value;
+use wire::limits::APPLY_TTL_MS_MAX;
 
 /// The maximum size of an argument in a call of a shortcut, in bytes.
 const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 
-/// The operations and replies of a script with one key.
+/// The steps and replies of a script with one key.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Shortcut {
     /// The number of arguments that the script uses.
@@ -65,16 +70,6 @@ pub enum Case {
     Present(bool, Ordering),
 }
 
-/// A shortcut with the arguments of one call.
-#[derive(Clone, Copy, Debug)]
-pub struct Plan<'a> {
-    count: Option<Op<&'a [u8]>>,
-    expected: Option<&'a [u8]>,
-    write: Op<&'a [u8]>,
-    /// The argument for [`Shortcut::reply`].
-    pub limit: i64,
-}
-
 /// True if Lua represents an integer and its neighbours exactly. Comparing any sum with it then
 /// gives the exact result.
 pub fn is_exact(number: i64) -> bool {
@@ -82,87 +77,90 @@ pub fn is_exact(number: i64) -> bool {
 }
 
 impl Shortcut {
-    /// Applies the shortcut to a call's arguments. Returns `None` if the call must run as a script.
+    /// Adds the steps of a call to a plan, as one unit, and returns the argument for
+    /// [`Shortcut::reply`]. Returns `None`, and adds nothing, if the call must run as a script.
     #[inline]
-    pub fn plan<'a, A: AsRef<[u8]>>(&'a self, args: &'a [A]) -> Option<Plan<'a>> {
-        let args = args
-            .get(..self.arguments)
-            .filter(|it| it.iter().all(|it| it.as_ref().len() <= ARGUMENT_BYTES_MAX))?;
-        self.numbers
-            .iter()
-            .all(|at| parse_integer(args[*at].as_ref()).is_some_and(is_exact))
-            .then_some(())?;
-        let word = |operand: &'a Operand| match operand {
-            Operand::Text(text) => &text[..],
-            Operand::Argument(at) => args[*at].as_ref(),
-        };
-        let op = |it: &'a Template| {
-            Some(hot::write(&it.name, it.operand.as_ref().map(word).as_slice())?.0)
-        };
+    pub fn plan(&self, key: &[u8], args: Args<'_>, plan: &mut Plan) -> Option<i64> {
+        let args = args.get(..self.arguments)?;
+        let are_short = args.iter().all(|arg| arg.len() <= ARGUMENT_BYTES_MAX);
+        let is_number = |at: &usize| parse_integer(args[*at]).is_some_and(is_exact);
+        if !are_short || !self.numbers.iter().all(is_number) {
+            return None;
+        }
+
         let count = match &self.count {
-            Some((template, _)) => Some(op(template)?),
+            Some((template, _)) => Some(template.action(args)?),
             None => None,
         };
-        let limit = self.limit.as_ref().map_or(Some(0), |it| parse_integer(word(it)))?;
-        Some(Plan {
-            count,
-            expected: self.expected.as_ref().map(word),
-            write: op(&self.write)?,
-            limit,
-        })
+        let test = self.expected.as_ref().map(|it| Action::Equals(it.word(args)));
+        let write = self.write.action(args)?;
+        let limit = self.limit.as_ref().map_or(Some(0), |it| parse_integer(it.word(args)))?;
+
+        // Only the first step can fail, because all have the same key.
+        let mut place = Place::First;
+        for action in count.into_iter().chain(test).chain([write]) {
+            plan.add(place, key, action).ok()?;
+            place = Place::IfTrue;
+        }
+        Some(limit)
     }
 
-    /// The number of operations in a call.
+    /// Consumes the results of a call's steps, and returns the script's reply.
     #[inline]
-    pub fn operations(&self) -> usize {
-        1 + usize::from(self.count.is_some())
-    }
+    pub fn reply(&self, limit: i64, results: &mut Reader<'_>) -> Reply {
+        let count = self.count.as_ref().map(|(_, position)| (next(results), position));
+        let test = self.expected.as_ref().map(|_| next(results));
+        let has_written = next(results) == Value::Number(1);
 
-    /// Builds the script's reply from the results of a call's operations, which `next` returns in
-    /// turn.
-    #[inline]
-    pub fn reply(&self, limit: i64, mut next: impl FnMut() -> Outcome) -> Reply {
-        let (count, written) =
-            (self.count.as_ref().map(|(_, position)| (next(), position)), next());
-        let (case, sum) = match (count, written) {
-            (_, Err(Failure::Full)) => return errors::OOM,
-            (Some((Err(failure), position)), _) => {
-                let Reply::Error(text) = errors::of_failure(failure) else {
-                    unreachable!("it is an error")
-                };
-                return Reply::error([&text[..], position].concat());
+        let (case, sum) = match (count, test) {
+            (Some((Value::Failed(failure), position)), _) => {
+                let error = errors::of_failure(failure);
+                return Reply::error([error.error_text().unwrap_or_default(), position].concat());
             }
-            (Some((Ok(sum), _)), _) => {
-                (Case::Present(written.is_ok(), sum.cast_signed().cmp(&limit)), sum.cast_signed())
+            (Some((Value::Number(sum), _)), _) => {
+                (Case::Present(has_written, sum.cmp(&limit)), sum)
             }
-            (None, Ok(0)) => (Case::Absent, 0),
-            (None, _) => (Case::Present(written.is_ok(), Ordering::Equal), 0),
+            (_, None | Some(Value::Nil)) if !has_written => (Case::Absent, 0),
+            _ => (Case::Present(has_written, Ordering::Equal), 0),
         };
         let (_, reply) =
             self.replies.iter().find(|it| it.0 == case).expect("each case has a reply");
+
         // The sum has passed through one of Lua's floating-point numbers.
         reply.clone().unwrap_or(Reply::Integer(sum as f64 as i64))
     }
 }
 
-impl Plan<'_> {
-    /// An upper bound on the size of the call's operations and condition, for a name of
-    /// `name_bytes` bytes.
+impl Template {
+    /// The command's action, unless its operand is unusual.
     #[inline]
-    pub fn bytes(&self, name_bytes: usize) -> usize {
-        2 * (OP_BYTES + name_bytes) + IfValue::BYTES + self.expected.map_or(0, <[u8]>::len)
-    }
+    fn action(&self, args: Args<'_>) -> Option<Action<'static>> {
+        let number = || parse_integer(self.operand.as_ref()?.word(args));
+        let expire = |unit_ms: u64| {
+            let ttl_ms = u64::try_from(number()?).ok()?.checked_mul(unit_ms)?;
+            let is_usual = (1..=APPLY_TTL_MS_MAX).contains(&ttl_ms);
+            is_usual.then_some(Action::Expire(ttl_ms, TtlWhen::ALWAYS))
+        };
 
-    /// Appends the call's atomic group to a list that has `before` operations, and its condition to
-    /// `conditions`.
-    #[inline]
-    pub fn write(&self, name: &[u8], before: usize, ops: &mut Vec<u8>, conditions: &mut Vec<u8>) {
-        if let Some(op) = self.count {
-            Keyed { joins: false, key: name, op }.write(ops);
+        match &self.name[..] {
+            b"del" | b"unlink" => Some(Action::Delete),
+            b"incr" => Some(Action::Add(1)),
+            b"decr" => Some(Action::Add(-1)),
+            b"incrby" => number().map(Action::Add),
+            b"decrby" => number()?.checked_neg().map(Action::Add),
+            b"expire" => expire(1000),
+            b"pexpire" => expire(1),
+            _ => None,
         }
-        Keyed { joins: self.count.is_some(), key: name, op: self.write }.write(ops);
-        let index =
-            u16::try_from(before + usize::from(self.count.is_some())).expect("a list is short");
-        IfValue { index, value: self.expected }.write(conditions);
+    }
+}
+
+impl Operand {
+    #[inline]
+    fn word<'a>(&'a self, args: Args<'a>) -> &'a [u8] {
+        match self {
+            Operand::Text(text) => text,
+            Operand::Argument(at) => args[*at],
+        }
     }
 }

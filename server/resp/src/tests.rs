@@ -1,72 +1,180 @@
-//! Tests of commands against a small in-memory store. They cover all three execution strategies of
-//! `Class`: a read, an operation applied by the shard, and a transaction.
+//! Tests of commands against a small in-memory store. They run as a shard runs them, and as a
+//! script's calls, whose effects the store then applies.
 
-use crate::{
-    Class, Command, Context, Data, Overlay, Part, Protocol, Reply, ScriptHost, Spec, Stored,
-};
+use crate::script::{self, Call, Interpreter, Purpose, ScriptHost};
+use crate::{Command, Context, Plan, Protocol, Reply, Spec, decoded};
 use bytes::Bytes;
+use keyspace::job::{Effects, Job, Request};
+use keyspace::{Budget, Entries, Group, MILLISECOND, Stored};
 use std::collections::BTreeMap;
-use wire::cache::ops::{Entry, Op, Outcome};
+use std::time::Duration;
+use wire::auth::{PrincipalId, Rights};
+use wire::bytes::Reader;
 use wire::cache::redis::KeyLayout;
+use wire::cache::steps::results::Status;
+use wire::cache::steps::{Action, Seen, Step};
 use wire::random::Random;
 
 const CONTEXT: Context =
     Context { database: 0, layout: KeyLayout::Spread, now_us: 1_000_000_000_000 };
+const NOW: u64 = 7 * MILLISECOND;
 
 #[derive(Clone, Default, Debug)]
-struct Store(BTreeMap<Bytes, Stored>);
+struct Store {
+    /// Every name that has been looked up, with its entry.
+    slots: Vec<(Vec<u8>, Option<Stored<Vec<u8>>>)>,
+    mark: u64,
+}
+
+/// Stands in for Lua: each script calls the next list of commands, and records their replies.
+#[derive(Default)]
+struct Scripts {
+    commands: Vec<Vec<String>>,
+    replies: Vec<Reply>,
+    /// True if each script then exceeds a limit.
+    aborts: bool,
+}
 
 impl Store {
-    fn get(&self, key: &[u8]) -> Stored {
-        self.0.get(key).cloned().unwrap_or_default()
+    fn apply(&mut self, steps: &[Step<'_>]) -> Vec<u8> {
+        let mut group = Group::default();
+        let mut results = Vec::new();
+        group.run(self, steps, &mut { Budget::UNLIMITED }, &mut results).unwrap();
+
+        for draft in group.drafts().iter().filter(|it| it.is_changed || it.is_deleted) {
+            let entry = &mut self.slots[draft.handle].1;
+            let kept = entry.as_ref().map_or(&[][..], |it| &it.value[..draft.kept]);
+            let value = [kept, &draft.tail].concat();
+            self.mark += 1;
+            *entry = draft.exists().then_some(Stored {
+                version: self.mark,
+                deadline: draft.deadline,
+                value,
+            });
+        }
+        results
     }
 
-    fn apply(&mut self, key: &Bytes, op: Op<&[u8]>) -> Outcome {
-        let Stored { version, left_ms, value } = self.get(key);
-        let mut entry = Entry::stored(value.len(), left_ms);
-        let outcome = entry.apply(&value, op);
-        let value = [&value[..entry.kept], &entry.tail].concat().into();
-        let version = version + u64::from(entry.is_changed);
-        self.0.insert(key.clone(), Stored { version, left_ms: entry.left_ms, value });
-        self.0.retain(|_, it| it.left_ms > 0);
-        outcome
-    }
-
-    fn overlay(&self) -> Overlay {
-        let all = script(&format!("EVAL - 6 a b c {}", lengthen("a b c", "abc")));
-        all.keys().iter().map(|key| (key.name().clone(), self.get(key))).collect()
-    }
-
-    fn commit(&mut self, overlay: &Overlay) {
-        for (key, op) in overlay.commit(0) {
-            self.apply(key, op).unwrap();
+    /// Runs a command as one group.
+    fn run(&mut self, line: &str) -> Reply {
+        let mut plan = Plan::default();
+        match parse(line, &mut plan) {
+            Ok(Command::Data(shape)) => {
+                let results = self.apply(&Vec::from_iter(plan.steps()));
+                shape.reply(&mut Reader::new(&results))
+            }
+            Ok(Command::Reply(reply) | Command::Probe(reply)) | Err(reply) => reply,
+            other => panic!("{other:?} has no keys"),
         }
     }
 
-    /// Runs a command with the execution strategy that `Class::of` selects.
-    fn run(&mut self, line: &str) -> Reply {
-        let Data { parts, combine } = match parse(line) {
-            Ok(Command::Data(data)) => data,
-            Ok(Command::Reply(reply) | Command::Probe(reply)) | Err(reply) => return reply,
-            other => panic!("{other:?} has no keys"),
+    /// Runs one request for each `EVAL` in `calls`, and returns their effects without applying them.
+    fn evaluate(&self, calls: &[&str], scripts: &mut Scripts) -> Vec<Effects> {
+        let request = |(at, line): (usize, &&str)| {
+            let mut plan = Plan::default();
+            let Ok(Command::Eval(eval)) = parse(line, &mut plan) else {
+                panic!("{line} is invalid")
+            };
+            eval.plan(&words(line), &[b'0'; 40], Protocol::Resp2, &mut plan).unwrap();
+            Request {
+                session: [1; 16],
+                sequence: at as u64,
+                steps: plan.take_encoded(),
+                sources: Vec::new(),
+            }
         };
-        let (class, mut overlay) = (Class::of(&parts), self.overlay());
-        let reply = combine.of(parts.iter().map(|part| match (class, part.op()) {
-            (Class::Read, _) => part.read(self.get(&part.keys()[0])),
-            (Class::Apply, Some((key, op))) => part.reply(self.apply(key.name(), op)),
-            _ => part.run(&mut overlay),
-        }));
-        self.commit(&overlay);
-        reply
+        let job = Job {
+            principal: PrincipalId::ANONYMOUS,
+            rights: Rights::anonymous(),
+            now: NOW,
+            mark: self.mark,
+            keys: Vec::new(),
+            requests: calls.iter().enumerate().map(request).collect(),
+        };
+
+        let mut fetch = |name: &[u8]| {
+            Some(self.slots.iter().find(|it| it.0 == name).and_then(|it| it.1.clone()))
+        };
+        script::run(job, Purpose::Entry, scripts, &mut fetch).unwrap()
     }
 
-    fn contents(&self) -> Vec<(&Bytes, &Bytes, u64)> {
-        self.0.iter().map(|(key, it)| (key, &it.value, it.left_ms)).collect()
+    /// Runs commands in a script, applies its effects, and returns their replies.
+    fn run_in_script(&mut self, call: &str, commands: Vec<String>) -> Vec<Reply> {
+        let mut scripts = Scripts { commands: vec![commands], ..Scripts::default() };
+        let effects = self.evaluate(&[call], &mut scripts);
+        self.apply(&Vec::from_iter(decoded(&effects[0].steps).skip(1)));
+        scripts.replies
+    }
+
+    fn contents(&self) -> BTreeMap<&[u8], (&[u8], u64)> {
+        let entries = self.slots.iter().filter_map(|(name, entry)| Some((name, entry.as_ref()?)));
+        entries.map(|(name, entry)| (&name[..], (&entry.value[..], entry.deadline))).collect()
     }
 }
 
-fn words(line: &str) -> Vec<Bytes> {
-    line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+impl Entries for Store {
+    type Handle = usize;
+    type Error = ();
+
+    fn now(&self) -> u64 {
+        NOW
+    }
+
+    fn mark(&self) -> u64 {
+        self.mark
+    }
+
+    fn find(&mut self, name: &[u8], _: bool) -> Result<usize, ()> {
+        Ok(self.slots.iter().position(|it| it.0 == name).unwrap_or_else(|| {
+            self.slots.push((name.to_vec(), None));
+            self.slots.len() - 1
+        }))
+    }
+
+    fn hash(at: usize) -> u64 {
+        at as u64
+    }
+
+    fn get(&self, at: usize) -> Option<Stored<&[u8]>> {
+        let Stored { version, deadline, value } = self.slots[at].1.as_ref()?;
+        Some(Stored { version: *version, deadline: *deadline, value })
+    }
+
+    fn on_read(&self, _: usize, _: &[u8]) {}
+
+    fn has_stayed_absent(&mut self, _: &[u8], _: u64) -> bool {
+        true
+    }
+
+    fn mark_after(&self, _: [u8; 16], _: u64) -> Option<u64> {
+        None
+    }
+}
+
+impl Interpreter for Scripts {
+    fn learn(&mut self, _: &[u8]) {}
+
+    fn run(&mut self, _: &Call<'_>, host: &mut ScriptHost<'_, '_>) -> Option<Result<Reply, Reply>> {
+        for line in self.commands.remove(0) {
+            let command = Vec::from_iter(words(&line).into_iter().map(Bytes::copy_from_slice));
+            self.replies.push(host.call(&command));
+        }
+        Some(if self.aborts { Err(Reply::error("ERR aborted")) } else { Ok(Reply::OK) })
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn unix_us(&self) -> i64 {
+        CONTEXT.now_us
+    }
+
+    fn on_denied(&mut self, _: &str) {}
+}
+
+fn words(line: &str) -> Vec<&[u8]> {
+    line.split(' ').map(str::as_bytes).collect()
 }
 
 /// Replaces the one-letter `keys` in a command by keys of 600 bytes.
@@ -75,14 +183,27 @@ fn lengthen(line: &str, keys: &str) -> String {
     Vec::from_iter(words).join(" ")
 }
 
-fn parse(line: &str) -> Result<Command, Reply> {
-    Spec::of(&words(line))?.parse(&words(line), CONTEXT)
+fn parse(line: &str, plan: &mut Plan) -> Result<Command, Reply> {
+    plan.reset(CONTEXT);
+    Spec::of(&words(line))?.parse(&words(line), plan)
 }
 
 fn text(reply: &Reply) -> String {
     let mut out = Vec::new();
     reply.encode(Protocol::Resp2, &mut out);
     String::from_utf8(out).unwrap().replace("\r\n", " ").trim_end().to_owned()
+}
+
+/// Scripts that call these commands.
+fn scripts(commands: &[&[&str]]) -> Scripts {
+    let commands = commands.iter().map(|lines| lines.iter().map(|it| it.to_string()).collect());
+    Scripts { commands: commands.collect(), ..Scripts::default() }
+}
+
+/// The checks and writes of effects, each with its key.
+fn checks_and_writes(effects: &Effects) -> Vec<(&[u8], Action<'_>)> {
+    let steps = decoded(&effects.steps).skip(1);
+    steps.map(|step| (&step.key.name[CONTEXT.prefix().len()..], step.action)).collect()
 }
 
 /// A sequence of commands to run in order, each with its expected reply in RESP2.
@@ -146,106 +267,91 @@ fn commands_reply_as_in_redis() {
     assert!(store.run(&"COMMAND GETKEYS ".repeat(100_000)).is_error());
 }
 
-fn host<'a>(eval: &'a Part, overlay: &'a mut Overlay) -> ScriptHost<'a> {
-    let Part::Script(eval) = eval else { panic!("it is no script") };
-    ScriptHost {
-        eval,
-        context: CONTEXT,
-        is_read_only: eval.is_read_only,
-        overlay,
-        permit: &|_| Ok(()),
-    }
-}
-
-fn script(line: &str) -> Part {
-    let Ok(Command::Data(mut data)) = parse(line) else { panic!("{line} is invalid") };
-    data.parts.remove(0)
-}
-
 #[test]
-fn a_committed_script_leaves_what_its_commands_would_have_left_one_by_one() {
-    let (mut random, eval) = (Random::new(1), script("EVAL - 3 a b c"));
+fn a_scripts_effects_leave_what_its_commands_would_have_left_one_by_one() {
+    let mut random = Random::new(1);
     let (mut direct, mut scripted) = (Store::default(), Store::default());
     for _ in 0..3_000 {
-        let mut overlay = scripted.overlay();
-        for _ in 0..=random.below(5) {
-            let (line, _) = SESSION[random.below(SESSION.len() as u64) as usize];
-            assert_eq!(host(&eval, &mut overlay).call(&words(line)), direct.run(line), "{line}");
-        }
-        scripted.commit(&overlay);
-        assert_eq!(scripted.contents(), direct.contents());
+        let count = random.usize(1..=5);
+        let lines =
+            Vec::from_iter((0..count).map(|_| SESSION[random.usize(..SESSION.len())].0.to_owned()));
+        let expected = Vec::from_iter(lines.iter().map(|line| direct.run(line)));
+        assert_eq!(scripted.run_in_script("EVAL - 3 a b c", lines.clone()), expected, "{lines:?}");
+        assert_eq!(scripted.contents(), direct.contents(), "{lines:?}");
     }
 }
 
 #[test]
 fn long_keys_behave_as_short_ones_do() {
-    let (mut random, eval) = (Random::new(2), script(&lengthen("EVAL - 3 a b c", "ac")));
+    let mut random = Random::new(2);
     let (mut short, mut long) = (Store::default(), Store::default());
-    let lines = SESSION.iter().map(|it| it.0).chain([
-        "STRLEN a",
-        "APPEND a 1",
-        "RENAME b a",
-        "RENAME a c",
-        "SET a ",
-    ]);
-    let lines = Vec::from_iter(lines);
+    let more = ["STRLEN a", "APPEND a 1", "RENAME b a", "RENAME a c", "SET a "];
+    let lines = Vec::from_iter(SESSION.iter().map(|it| it.0).chain(more));
     for _ in 0..3_000 {
-        let (line, mut overlay) =
-            (lines[random.below(lines.len() as u64) as usize], long.overlay());
-        let reply = match random.below(2) {
-            0 => long.run(&lengthen(line, "ac")),
-            _ => host(&eval, &mut overlay).call(&words(&lengthen(line, "ac"))),
+        let line = lines[random.usize(..lines.len())];
+        let reply = match random.bool() {
+            true => long.run(&lengthen(line, "ac")),
+            false => {
+                let call = lengthen("EVAL - 3 a b c", "ac");
+                long.run_in_script(&call, vec![lengthen(line, "ac")]).remove(0)
+            }
         };
-        long.commit(&overlay);
         assert_eq!(reply, short.run(line), "{line}");
-        let listed = long
-            .0
-            .iter()
-            .map(|(name, it)| crate::key::of_entry(b"redis0/", name, &it.value).to_vec());
-        let expected = short
-            .0
-            .keys()
-            .map(|name| lengthen(str::from_utf8(&name[7..]).unwrap(), "ac").into_bytes());
-        assert!(listed.eq(expected), "{line}");
+
+        let whole = |(name, (value, _))| crate::key::of_entry(b"redis0/", name, value).to_vec();
+        let lengthened =
+            |name: &[u8]| lengthen(str::from_utf8(&name[7..]).unwrap(), "ac").into_bytes();
+        let listed = long.contents().into_iter().map(whole);
+        assert!(listed.eq(short.contents().into_keys().map(lengthened)), "{line}");
     }
 }
 
 #[test]
-fn an_undeclared_key_must_be_confirmed_even_after_a_rollback() {
-    let fetched = |versions: &[u64]| {
-        let entries = versions.iter().map(|&version| Stored { version, ..Stored::default() });
-        Overlay::from_iter(["redis0/{t}a", "redis0/{t}b"].map(Bytes::from).into_iter().zip(entries))
-    };
-    let (mut overlay, eval) = (fetched(&[0]), script("EVAL - 1 {t}a"));
-    assert_eq!(host(&eval, &mut overlay).call(&words("MSETNX {t}a 1 {t}b 2")), Reply::Integer(1));
-    overlay.roll_back(fetched(&[0]));
-    assert_eq!((overlay.assumptions(), overlay.commit(0).len()), (1, 0));
-    assert_eq!(
-        [[0, 0], [0, 7], [7, 0]].map(|it| fetched(&it).confirms(&overlay)),
-        [true, false, false].map(Some)
-    );
-    assert_eq!([[0], [7]].map(|it| fetched(&it).confirms(&overlay)), [None, Some(false)]);
+fn effects_check_every_key_that_was_read_and_no_other() {
+    let mut store = Store::default();
+    store.run("SET b 1");
+
+    let effects = store.evaluate(&["EVAL - 3 a b c"], &mut scripts(&[&["GET a", "DEL b"]]));
+    let expected = [
+        (&b"a"[..], Action::Expect(Seen::Absent)),
+        (b"b", Action::Expect(Seen::Version(1))),
+        (b"b", Action::Remove),
+    ];
+    assert_eq!(checks_and_writes(&effects[0]), expected);
+    assert!(effects[0].needs_log);
+
+    let effects = store.evaluate(&["EVAL - 3 a b c"], &mut scripts(&[&["GET b"]]));
+    assert!(!effects[0].needs_log);
 }
 
 #[test]
-fn a_commit_checks_every_key_that_was_used_and_no_other() {
-    let (mut store, eval) = (Store::default(), script("EVAL - 3 a b c"));
-    store.run("SET b 1");
-    let mut overlay = store.overlay();
-    host(&eval, &mut overlay).call(&words("GET a"));
-    assert!(overlay.commit(0).is_empty());
-    host(&eval, &mut overlay).call(&words("DEL b"));
-    let (a, b) = (&Bytes::from("redis0/a"), &Bytes::from("redis0/b"));
-    assert_eq!(overlay.commit(0), [(a, Op::Check(0)), (b, Op::Check(1)), (b, Op::Delete)]);
-    assert!(overlay.is_unchanged(a, 0) && !overlay.is_unchanged(b, 1));
-    assert_eq!(overlay.commit(9)[..2], [(a, Op::AbsentSince(9)), (b, Op::Check(1))]);
+fn an_aborted_script_writes_nothing_but_its_reads_are_checked() {
+    let mut aborting = Scripts { aborts: true, ..scripts(&[&["MSETNX {t}a 1 {t}b 2"]]) };
+    let effects = Store::default().evaluate(&["EVAL - 1 {t}a"], &mut aborting);
+    assert_eq!(aborting.replies, [Reply::Integer(1)]);
+
+    let absent = Action::Expect(Seen::Absent);
+    assert_eq!(checks_and_writes(&effects[0]), [(&b"{t}a"[..], absent), (b"{t}b", absent)]);
+    let answer = decoded(&effects[0].steps).next().unwrap().action;
+    assert!(
+        matches!(answer, Action::Answer(Status::Done, reply) if reply.ends_with(b"-ERR aborted\r\n"))
+    );
+}
+
+#[test]
+fn a_script_that_reads_an_earlier_ones_write_depends_on_its_call() {
+    let mut both = scripts(&[&["SET a 5"], &["GET a"]]);
+    let effects = Store::default().evaluate(&["EVAL - 1 a"; 2], &mut both);
+    assert_eq!(both.replies[1], Reply::bulk("5"));
+
+    let writer = Seen::WrittenBy { session: [1; 16], sequence: 0 };
+    assert_eq!(checks_and_writes(&effects[1]), [(&b"a"[..], Action::Expect(writer))]);
+    assert!(effects[1].needs_log);
 }
 
 #[test]
 fn a_script_reaches_only_the_tags_of_its_declared_keys() {
-    let (mut overlay, eval) = (Store::default().overlay(), script("EVAL_RO - 1 a"));
-    let mut host = host(&eval, &mut overlay);
-    for (line, expected) in [
+    let cases = [
         ("GET a", "$-1"),
         ("MGET a b", "-ERR Script attempted to access the undeclared key 'b'"),
         ("SET a 1", "-ERR Write commands are not allowed"),
@@ -253,16 +359,10 @@ fn a_script_reaches_only_the_tags_of_its_declared_keys() {
         ("EVAL - 0", "-ERR This Redis command is not allowed"),
         ("SELECT 1", "+OK"),
         ("GET a", "-ERR Script attempted to access the undeclared key 'a'"),
-    ] {
-        let reply = text(&host.call(&words(line)));
+    ];
+    let commands = cases.iter().map(|(line, _)| line.to_string()).collect();
+    let replies = Store::default().run_in_script("EVAL_RO - 1 a", commands);
+    for ((line, expected), reply) in cases.iter().zip(replies.iter().map(text)) {
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
-}
-
-#[test]
-fn parts_with_one_tag_become_adjacent_and_keep_their_order() {
-    let Ok(Command::Data(data)) = parse("DEL x{1} y z{1} y w") else { panic!("it is valid") };
-    let mut order = Vec::new();
-    crate::group_by_tag(&data.parts, 0..5, &mut order);
-    assert_eq!(order, [(0, false), (2, true), (1, false), (3, true), (4, false)]);
 }

@@ -38,7 +38,9 @@ use crate::http::{self, Port, Serving, Site};
 use crate::pool::Pool;
 use crate::security::Guard;
 use crate::telemetry::otlp::Tally;
-use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, PoolStatus, Report};
+use crate::telemetry::status::{
+    Facts, Gathered, NoteCounts, Phase, PoolStatus, RedisCounters, Report,
+};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use engine::cluster::{Halt, PeerAddresses};
 use engine::health::Ailment;
@@ -665,6 +667,7 @@ struct State {
     nodes: RefCell<Meta>,
     guard: Arc<Guard>,
     pool: Arc<Pool>,
+    redis: Arc<RedisCounters>,
 }
 
 impl State {
@@ -690,6 +693,7 @@ impl State {
             nodes: RefCell::new(nodes),
             guard: Arc::clone(&site.guard),
             pool: Arc::clone(&site.pool),
+            redis: Arc::clone(&site.redis),
         }
     }
 
@@ -793,6 +797,7 @@ impl State {
             fatal: fatal.or_else(|| self.data_plane.lost_files()),
             nodes: self.nodes.borrow().clone(),
             security: self.guard.status(),
+            redis: Arc::clone(&self.redis),
         }
     }
 }

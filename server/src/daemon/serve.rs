@@ -75,11 +75,9 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         security: node.security,
     };
 
-    // The data threads also serve Redis connections (as fronts), unless file descriptors are
-    // scarce. Only a shortage leaves the node with fewer gateway threads than data threads.
-    let has_enough_descriptors = gateway_threads == threads as usize;
-    let serves_redis_on_data_threads = node.redis_address.is_some() && has_enough_descriptors;
-    let make_front = serves_redis_on_data_threads.then(|| node.redis.make_front(threads).into());
+    // The data threads also serve Redis connections, and pass scripts to the threads that run Lua.
+    // If file descriptors are scarce, only as many take connections as there are gateway threads.
+    let make_front = Some(node.redis.make_front(threads, gateway_threads).into());
     let plane = Arc::new(data_plane::start_with(plan, make_front).map_err(Failure::Start)?);
     node.redis.attach(&plane);
     remove_unused_snapshots(&engine_dirs, &loaded_snapshots)?;

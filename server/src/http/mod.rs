@@ -42,7 +42,7 @@ pub use monitoring::MONITORING_PATHS;
 pub use response::{Answer, Body, nothing, problem, refused, respond};
 pub use site::{Gather, Serving, Site};
 pub use stream::{Handshakes, Stream};
-pub use threads::{is_gateway_thread, sleep, spawn};
+pub use threads::{is_gateway_thread, sleep, spawn, within};
 
 use crate::config::MemoryBudget;
 use crate::security::{Caller, Guard};

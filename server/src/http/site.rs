@@ -7,7 +7,7 @@ use super::slots::Usage;
 use crate::config::MemoryBudget;
 use crate::pool::{Pool, Use};
 use crate::security::{Caller, Guard};
-use crate::telemetry::status::{Facts, Gathered};
+use crate::telemetry::status::{Facts, Gathered, RedisCounters};
 use arc_swap::ArcSwap;
 use async_channel::{Receiver, Sender};
 use engine::machine::meta::Meta;
@@ -31,6 +31,8 @@ pub struct Site {
     pub guard: Arc<Guard>,
     /// The memory for buffers and scripts.
     pub pool: Arc<Pool>,
+    /// The counters of the Redis port.
+    pub redis: Arc<RedisCounters>,
     /// The queue of connections that wait for a gateway thread to relay them.
     pub(super) to_relay: (Sender<ToRelay>, Receiver<ToRelay>),
     /// The state of the running node; unset until startup completes.
@@ -38,7 +40,7 @@ pub struct Site {
     /// The node's latest copy of the meta shard's state; empty until startup completes.
     pub nodes: ArcSwap<Meta>,
     pub(super) usage: Arc<Usage>,
-    /// The number of Redis connections that have commands in progress.
+    /// The number of Redis connections that are served.
     others_busy: AtomicUsize,
     control: Forwarder,
     /// A channel that carries nothing, and is closed when the node stops.
@@ -76,6 +78,7 @@ impl Site {
             startup,
             guard,
             pool,
+            redis: Arc::default(),
             to_relay: async_channel::unbounded(),
             serving: OnceLock::new(),
             nodes: ArcSwap::default(),
@@ -112,13 +115,13 @@ impl Site {
         self.pool.is_spent(Use::HttpResponses, principal)
     }
 
-    /// True if any HTTP request or Redis command is in progress.
+    /// True if any HTTP request is in progress, or any Redis connection is still served.
     pub fn is_answering(&self) -> bool {
         self.usage.busy() > 0 || self.others_busy.load(SeqCst) > 0
     }
 
-    /// Marks a Redis connection as busy until the returned guard is dropped. A stopping node waits
-    /// for busy connections.
+    /// Counts a Redis connection until the returned guard is dropped. A stopping node waits for
+    /// these connections, which close once their commands are answered.
     pub fn answering(&self) -> impl Drop {
         struct Answering<'a>(&'a AtomicUsize);
         impl Drop for Answering<'_> {

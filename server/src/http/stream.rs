@@ -168,12 +168,6 @@ impl Stream {
     pub fn resume(tcp: TcpStream, session: Option<Box<Session>>) -> Stream {
         Stream { tcp, tls: session.map(|it| Tls::new(*it)) }
     }
-
-    /// Attaches a socket from [`Stream::into_socket`] to this thread. The result of its handshake
-    /// is not restored.
-    pub fn of_socket(socket: Socket) -> io::Result<Stream> {
-        Ok(Stream::resume(TcpStream::from_std(socket.fd.into())?, socket.tls))
-    }
 }
 
 impl Tls {

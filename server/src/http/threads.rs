@@ -171,6 +171,15 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
     }
 }
 
+/// Awaits `work`, or returns `None` if that takes longer than `limit`.
+pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let too_late = async {
+        sleep(limit).await;
+        None
+    };
+    futures_lite::future::or(async { Some(work.await) }, too_late).await
+}
+
 /// Waits for `duration` on this thread's timers.
 pub async fn sleep(duration: Duration) {
     if is_gateway_thread() {

@@ -3,6 +3,7 @@
 
 use super::login::Permit;
 use crate::security::Caller;
+use crate::telemetry::status::RedisCounters;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use engine::share::Fill;
@@ -21,22 +22,15 @@ const NAME_BYTES_MAX: usize = 256;
 /// The registry of the Redis port's open connections.
 pub struct Clients {
     pub most: usize,
+    counters: Arc<RedisCounters>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     open: BTreeMap<u64, Arc<Client>>,
-    totals: Totals,
-}
-
-/// The Redis port's connection and command counts since the node started.
-#[derive(Clone, Copy, Default)]
-pub struct Totals {
-    pub open: usize,
-    pub accepted: u64,
-    pub rejected: u64,
-    pub commands: u64,
+    /// The number of commands of the connections that have closed.
+    closed_commands: u64,
 }
 
 struct Client {
@@ -67,64 +61,58 @@ pub struct Registration {
     killed: Receiver<!>,
 }
 
-/// The count of a connection's commands, for the data thread that it visits.
-pub struct Counter(Arc<Client>);
+/// A connection's entry, for the thread that answers its commands.
+pub struct Entry(Arc<Client>);
 
-impl Counter {
-    /// Counts commands. No atomic addition is needed, because one thread serves a connection at a
-    /// time.
-    pub fn add(&self, commands: u64) {
-        self.0.commands.store(self.0.commands.load(Relaxed) + commands, Relaxed);
+impl Entry {
+    pub fn id(&self) -> u64 {
+        self.0.id
     }
-}
 
-/// The setting of `CLIENT REPLY`.
-#[derive(Clone, Copy, Default)]
-pub enum Replies {
-    #[default]
-    On,
-    Off,
-    /// The number of upcoming replies to suppress.
-    Skip(u8),
-}
+    /// Counts a command. No atomic addition is needed, because one thread serves the connection.
+    #[inline]
+    pub fn count(&self) {
+        self.0.commands.store(self.0.commands.load(Relaxed) + 1, Relaxed);
+    }
 
-impl Replies {
-    /// Returns true if the next reply should be sent. In `Skip` mode, the call counts that reply as
-    /// skipped.
-    pub fn admits_next(&mut self) -> bool {
-        let before = *self;
-        if let Replies::Skip(count) = before {
-            *self = if count > 1 { Replies::Skip(count - 1) } else { Replies::On };
-        }
-        matches!(before, Replies::On)
+    pub fn set_database(&self, database: u8) {
+        lock(&self.0.details).database = database;
+    }
+
+    /// The connection's remote address, and its name.
+    pub fn address_and_name(&self) -> (SocketAddr, String) {
+        (self.0.addresses[0], lock(&self.0.details).name.clone())
     }
 }
 
 impl Clients {
-    pub fn new(most: usize) -> Clients {
-        Clients { most, state: Mutex::default() }
+    pub fn new(most: usize, counters: Arc<RedisCounters>) -> Clients {
+        Clients { most, counters, state: Mutex::default() }
     }
 
     /// Registers a connection. Returns `None` if the Redis port is at its connection limit.
     pub fn register(self: &Arc<Self>, addresses: [SocketAddr; 2]) -> Option<Registration> {
         let mut state = lock(&self.state);
         if state.open.len() >= self.most {
-            state.totals.rejected += 1;
+            self.counters.rejected.add(1);
             return None;
         }
-        state.totals.accepted += 1;
-        let (id, (kill, killed)) = (state.totals.accepted, async_channel::bounded(1));
+        self.counters.accepted.add(1);
+        let id = self.counters.accepted.get();
+        let (kill, killed) = async_channel::bounded(1);
         let (commands, details) = Default::default();
         let client =
             Arc::new(Client { id, addresses, since: Instant::now(), commands, kill, details });
         state.open.insert(id, Arc::clone(&client));
+        self.counters.open.set(state.open.len() as u64);
         Some(Registration { clients: Arc::clone(self), client, killed })
     }
 
-    pub fn totals(&self) -> Totals {
+    /// The number of commands that were answered since the node started.
+    pub fn commands(&self) -> u64 {
         let state = lock(&self.state);
         let running: u64 = state.open.values().map(|it| it.commands.load(Relaxed)).sum();
-        Totals { open: state.open.len(), commands: state.totals.commands + running, ..state.totals }
+        state.closed_commands + running
     }
 }
 
@@ -151,20 +139,24 @@ impl Registration {
         let _closed = self.killed.recv().await;
     }
 
-    /// Counts a command. No atomic increment is needed, because only the connection's own task
-    /// calls this.
-    pub fn count(&self) {
-        self.client.commands.store(self.client.commands.load(Relaxed) + 1, Relaxed);
+    /// Fails when another connection closes this one.
+    pub async fn killed_as_error<T>(&self) -> std::io::Result<T> {
+        self.killed().await;
+        Err(std::io::ErrorKind::ConnectionAborted.into())
     }
 
-    pub fn counter(&self) -> Counter {
-        Counter(Arc::clone(&self.client))
+    pub fn protocol(&self) -> Protocol {
+        lock(&self.client.details).protocol
     }
 
-    /// Records the connection's user, database and protocol, for `CLIENT LIST`.
-    pub fn publish(&self, caller: &Caller, database: u8, protocol: Protocol) {
+    pub fn entry(&self) -> Entry {
+        Entry(Arc::clone(&self.client))
+    }
+
+    /// Records the connection's user and protocol, for `CLIENT LIST`.
+    pub fn publish(&self, caller: &Caller, protocol: Protocol) {
         let mut details = lock(&self.client.details);
-        (details.database, details.protocol) = (database, protocol);
+        details.protocol = protocol;
         caller.name().clone_into(&mut details.user);
     }
 
@@ -185,7 +177,8 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let mut state = lock(&self.clients.state);
         state.open.remove(&self.client.id);
-        state.totals.commands += self.client.commands.load(Relaxed);
+        state.closed_commands += self.client.commands.load(Relaxed);
+        self.clients.counters.open.set(state.open.len() as u64);
     }
 }
 
@@ -226,12 +219,7 @@ impl Client {
 }
 
 /// Runs the Redis `CLIENT` command.
-pub fn command(
-    own: &Registration,
-    permit: &Permit,
-    replies: &mut Replies,
-    args: &[Bytes],
-) -> Result<Reply, Reply> {
+pub fn command(own: &Registration, permit: &Permit, args: &[Bytes]) -> Result<Reply, Reply> {
     let text = |text: String| Ok(Reply::Verbatim(*b"txt", text.into()));
     let lower: Vec<_> = args.iter().take(2).map(|it| it.to_ascii_lowercase()).collect();
     match (&lower[0][..], lower.get(1).map(|it| &it[..]), &args[1..]) {
@@ -268,10 +256,6 @@ pub fn command(
         (b"kill", _, filters @ [_, _, ..]) => {
             return kill(own, permit, filters).map(Reply::Integer);
         }
-        (b"reply", Some(b"on"), [_]) => *replies = Replies::On,
-        (b"reply", Some(b"off"), [_]) => *replies = Replies::Off,
-        (b"reply", Some(b"skip"), [_]) if matches!(replies, Replies::Off) => {}
-        (b"reply", Some(b"skip"), [_]) => *replies = Replies::Skip(2),
         // Both settings are no-ops: no connection is evicted, and by default no database evicts
         // keys.
         (b"no-evict" | b"no-touch", Some(b"on" | b"off"), [_]) => {}

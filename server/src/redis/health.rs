@@ -6,7 +6,9 @@ use crate::http::{GATHERED_FOR, sleep};
 use crate::telemetry::status::Gathered;
 use engine::health::Ailment;
 use engine::raft::Suffrage;
+use node::host::clock;
 use resp::Reply;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The time for which an assessment is reused, so that frequent checks put no load on the engines.
@@ -19,7 +21,11 @@ const NO_MAJORITY: &str =
 
 /// The last assessment of the node, with its time.
 #[derive(Default)]
-pub struct Health(async_lock::Mutex<Option<(Assessment, Instant)>>);
+pub struct Health {
+    last: async_lock::Mutex<Option<(Assessment, Instant)>>,
+    /// The time on the node's clock until which it is known to be healthy.
+    healthy_until: AtomicU64,
+}
 
 #[derive(Clone, Copy)]
 struct Assessment {
@@ -30,6 +36,11 @@ struct Assessment {
 }
 
 impl Health {
+    /// True if [`Health::check`] would succeed without a new assessment.
+    pub fn is_known_healthy(&self) -> bool {
+        clock::now().0 < self.healthy_until.load(Relaxed)
+    }
+
     /// Fails if the node is starting, or is sick.
     pub async fn check(&self, gateway: &Gateway) -> Result<(), Reply> {
         match self.assess(gateway).await?.ailment {
@@ -46,7 +57,7 @@ impl Health {
 
     async fn assess(&self, gateway: &Gateway) -> Result<Assessment, Reply> {
         let serving = gateway.serving().map_err(failure::of)?;
-        let mut last = self.0.lock().await;
+        let mut last = self.last.lock().await;
         if let Some((assessment, _)) = last.filter(|(_, at)| at.elapsed() < VALID_FOR) {
             return Ok(assessment);
         }
@@ -60,6 +71,9 @@ impl Health {
             sleep(GATHERED_FOR).await;
         }
         *last = Some((assessment, Instant::now()));
+        if assessment.ailment.is_none() {
+            self.healthy_until.store((clock::now() + VALID_FOR).0, Relaxed);
+        }
         Ok(assessment)
     }
 }

@@ -2,19 +2,21 @@
 
 use super::Port;
 use super::clients::Registration;
-use super::large::Cluster;
 use super::login::Permit;
+use super::slow_log;
 use super::store::Store;
 use crate::http::sleep;
+use crate::telemetry::status::CommandTotals;
 use bytes::Bytes;
 use engine::level::Level;
 use futures_lite::future::or;
+use resp::staged::Support;
 use resp::{Pattern, Protocol, Reply, Shards, errors};
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
 use wire::limits::VALUE_BYTES_MAX;
 
+const COMMAND_STATS: &str = "Commandstats";
 const MEMORY: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
 /// The time for which figures are awaited. It is short, because some clients send `INFO` whenever
@@ -48,7 +50,7 @@ pub struct Figures {
 impl Figures {
     /// Reads the figures from all shards.
     pub async fn read(store: &Store, permit: &Permit, database: u8) -> Result<Figures, Reply> {
-        if !store.view.is_current {
+        if store.view.support < Support::Holds {
             return Err(Reply::error(format!(
                 "ERR these figures need feature level {}. Upgrade every node",
                 Level::LAYOUTS
@@ -62,7 +64,7 @@ impl Figures {
         let visible = (0..DATABASES)
             .filter(|it| permit.sees(redis::prefix(*it)))
             .fold(0, |all, it| all | 1 << it);
-        let cluster = Cluster(store.delegate().await?.clone());
+        let cluster = store.cluster().await?;
         let layout = cluster.0.layout();
         let too_late = async {
             sleep(FIGURES_WITHIN).await;
@@ -134,6 +136,14 @@ fn human(bytes: u64) -> String {
     }
 }
 
+/// A line of `INFO commandstats`.
+fn command_line(CommandTotals { name, calls, failed, micros }: CommandTotals) -> String {
+    let average = micros as f64 / calls as f64;
+    format!(
+        "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={average:.2},rejected_calls=0,failed_calls={failed}\n"
+    )
+}
+
 /// Runs `INFO`. It reads `figures` only for the sections that need them. Without them, those
 /// sections are left out, or the command fails if nothing else was asked for.
 pub async fn info(
@@ -143,14 +153,15 @@ pub async fn info(
     figures: impl AsyncFnOnce() -> Result<Figures, Reply>,
 ) -> Result<Reply, Reply> {
     let is_named = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-    let wants_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
-    let is_asked = |name: &str| wants_all || is_named(name);
+    let wants_all = ["all", "everything"].into_iter().any(is_named);
+    let wants_usual = asked.is_empty() || is_named("default");
+    let is_asked =
+        |name: &str| wants_all || (wants_usual && name != COMMAND_STATS) || is_named(name);
     let figures = match ["Memory", "Stats", "Keyspace"].into_iter().any(is_asked) {
         true => figures().await,
         false => Err(errors::SYNTAX),
     };
-    let (totals, serving, view) =
-        (port.clients.totals(), port.site.serving.get(), port.keeper.view());
+    let (counters, serving, view) = (&port.site.redis, port.site.serving.get(), port.keeper.view());
     let server = format!(
         "redis_version:{}\nserver_name:tercet\ntercet_version:{}\ntercet_layout:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\nuptime_in_seconds:{}\n",
         resp::VERSION,
@@ -163,10 +174,10 @@ pub async fn info(
     );
     let stats = format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\ntercet_hot_commands:{}\n{}",
-        totals.accepted,
-        totals.commands,
-        totals.rejected,
-        port.hosts.commands.load(Relaxed),
+        counters.accepted.get(),
+        port.clients.commands(),
+        counters.rejected.get(),
+        counters.commands().map(|it| it.calls).sum::<u64>(),
         figures.as_ref().map(Figures::stats).unwrap_or_default(),
     );
     let memory = |it: &Figures| {
@@ -178,7 +189,8 @@ pub async fn info(
             "Clients",
             Ok(format!(
                 "connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n",
-                totals.open, port.clients.most
+                counters.open.get(),
+                port.clients.most
             )),
         ),
         ("Memory", figures.as_ref().map(memory)),
@@ -191,6 +203,7 @@ pub async fn info(
         ),
         ("Stats", Ok(stats)),
         ("Replication", Ok("role:master\nconnected_slaves:0\n".into())),
+        (COMMAND_STATS, Ok(counters.commands().map(command_line).collect())),
         ("Cluster", Ok("cluster_enabled:0\n".into())),
         ("Keyspace", figures.as_ref().map(Figures::keyspace)),
     ];
@@ -251,7 +264,7 @@ pub async fn config(
 }
 
 /// Returns the Redis configuration settings, with values that describe how this Redis port behaves.
-fn settings(port: &Port) -> [(&'static str, String); 13] {
+fn settings(port: &Port) -> [(&'static str, String); 15] {
     [
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
@@ -264,6 +277,8 @@ fn settings(port: &Port) -> [(&'static str, String); 13] {
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
         ("save", String::new()),
+        ("slowlog-log-slower-than", front::SLOW.as_micros().to_string()),
+        ("slowlog-max-len", slow_log::ENTRIES_MAX.to_string()),
         ("tcp-keepalive", node::net::sockets::Options::CLIENT.idle_s.to_string()),
         ("timeout", "0".into()),
     ]

@@ -1,19 +1,17 @@
-//! The commands on a whole database. They list its keys shard by shard, so none of them is atomic.
+//! The commands on a whole database. They visit its shards in turn, so none of them is atomic.
 
-use super::large::Cluster;
 use super::login::Permit;
 use super::store::Store;
 use super::{cursor, failure};
 use client::cache::List;
-use resp::{Keyspace, Part, Pattern, Reply, Shards, errors, key};
-use wire::cache::redis::{self, DATABASES};
+use resp::staged::Support;
+use resp::{Keyspace, Pattern, Reply, Shards, errors, key};
+use wire::cache::redis::{self, DATABASES, Usage};
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
 /// The maximum memory of the keys that `KEYS` returns, in bytes.
 const KEYS_BYTES_MAX: usize = 64 << 20;
-/// The number of entries that are read together to find their long keys. Each can have 1 MiB.
-const ENTRIES_AT_ONCE: usize = 16;
 /// The key prefix that all Redis databases share.
 const ALL_DATABASES: &[u8] = b"redis";
 
@@ -24,16 +22,34 @@ pub async fn run(
     database: u8,
     command: Keyspace,
 ) -> Result<Reply, Reply> {
+    let has_epochs = store.view.support >= Support::Holds;
+    let prefix = store.layout().prefix(database);
+    if command == Keyspace::Size && has_epochs && permit.reads_all(prefix) {
+        return size(store, database).await;
+    }
+
     let reply = run_unchecked(store, permit, database, command).await?;
     // A listing carries no epoch, so it would miss keys if a conversion had begun meanwhile.
-    if store.view.is_current {
-        let cluster = Cluster(store.delegate().await?.clone());
-        if cluster.usage(1, 1 << database).await?.iter().any(|(epoch, _)| *epoch > store.view.epoch)
-        {
-            return Err(errors::CONVERTING);
-        }
+    if has_epochs {
+        usage(store, 1, database).await?;
     }
     Ok(reply)
+}
+
+/// Returns the number of a database's keys, as its shards count them.
+async fn size(store: &Store, database: u8) -> Result<Reply, Reply> {
+    let shards = store.cluster().await?.0.layout().count();
+    let usage = usage(store, shards, database).await?;
+    Ok(Reply::Integer(usage.keys.cast_signed()))
+}
+
+/// Returns a database's usage in the first `shards` shards. Fails if a conversion has begun.
+async fn usage(store: &Store, shards: u32, database: u8) -> Result<Usage, Reply> {
+    let all = store.cluster().await?.usage(shards, 1 << database).await?;
+    if all.iter().any(|(epoch, _)| *epoch > store.view.epoch) {
+        return Err(errors::CONVERTING);
+    }
+    Ok(all.iter().fold(Usage::default(), |sum, (_, usage)| sum + usage[usize::from(database)]))
 }
 
 async fn run_unchecked(
@@ -78,24 +94,25 @@ pub async fn delete(
     prefix: &[u8],
     selects: impl Fn(&[u8]) -> bool,
 ) -> Result<Reply, Reply> {
-    // Delete the keys page by page. `earlier` keeps one successful reply from the previous pages,
-    // and is passed to `failure::of_writes` with each page's replies. Without it, a page in which
-    // every deletion fails would be reported as if the whole command had had no effect.
-    let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
-    loop {
-        let replies = match next_page(&mut rest).await {
+    let mut rest = Some(list(store, prefix).await?);
+    let mut has_deleted = false;
+    let error = loop {
+        let mut keys = match next_page(&mut rest).await {
+            Ok(Some(keys)) => keys,
             Ok(None) => return Ok(Reply::OK),
-            Ok(Some(keys)) => {
-                let keys = keys.into_iter().filter(|key| selects(key));
-                let parts: Vec<_> = keys.map(|key| Part::delete(key.into())).collect();
-                store.run_each(&parts).await
-            }
-            Err(error) => vec![error],
+            Err(error) => break error,
         };
-        let replies: Vec<_> = earlier.into_iter().chain(replies).collect();
-        failure::of_writes(&replies).map_or(Ok(()), Err)?;
-        earlier = replies.into_iter().next();
-    }
+        keys.retain(|key| selects(key));
+
+        let deletion = store.delete(keys).await?;
+        has_deleted |= deletion.has_effect;
+        if let Some(error) = deletion.error {
+            break error;
+        }
+    };
+
+    let is_partial = has_deleted && !errors::is_timeout(&error);
+    Err(if is_partial { errors::in_part(&error) } else { error })
 }
 
 async fn keys(store: &Store, prefix: &[u8], pattern: &Pattern) -> Result<Reply, Reply> {
@@ -144,7 +161,7 @@ async fn scan(
 }
 
 async fn list(store: &Store, prefix: &[u8]) -> Result<List, Reply> {
-    Ok(store.gateway.client().await.map_err(failure::of)?.cache().list().prefix(prefix))
+    Ok(store.cache().await?.list().prefix(prefix))
 }
 
 async fn next_page(rest: &mut Option<List>) -> Result<Option<Vec<Vec<u8>>>, Reply> {
@@ -167,23 +184,14 @@ async fn matching(
     prefix: &[u8],
     pattern: &Pattern,
 ) -> Result<Vec<Vec<u8>>, Reply> {
-    let (mut keys, mut reads) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
     for mut name in names {
-        match key::may_be_abbreviated(&name) {
-            true => reads.push(Part::get(name.into())),
-            false => keys.push(name.split_off(prefix.len())),
-        }
-    }
-    keys.retain(|key| pattern.matches(key));
-    for reads in reads.chunks(ENTRIES_AT_ONCE) {
-        for (read, reply) in reads.iter().zip(store.run_each(reads).await) {
-            let key = match &reply {
-                Reply::Bulk(entry) => key::of_entry(prefix, &read.keys()[0], entry),
-                Reply::Null => continue,
-                _ => return Err(reply),
-            };
-            keys.extend(pattern.matches(key).then(|| key.to_vec()));
-        }
+        // A long key is whole only in its entry.
+        let key = match key::may_be_abbreviated(&name) {
+            true => store.get(&name).await?.map(|it| key::of_entry(prefix, &name, &it).to_vec()),
+            false => Some(name.split_off(prefix.len())),
+        };
+        keys.extend(key.filter(|key| pattern.matches(key)));
     }
     Ok(keys)
 }

@@ -4,7 +4,8 @@
 //! so another node continues after a crash. `--resp-layout single` asks for a conversion too, but
 //! only while the databases have never been used.
 
-use super::large::Cluster;
+use super::store::Cluster;
+use crate::config::Config;
 use crate::gateway::{self, Problem};
 use crate::http::{Serving, Site};
 use client::Client;
@@ -13,6 +14,7 @@ use engine::machine::meta::Meta;
 use engine::machine::new_entry_cost;
 use futures_lite::future::block_on;
 use resp::convert::Conversion;
+use resp::staged::Support;
 use resp::{Fault, Shards};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,13 +35,15 @@ const START_WITHIN: Duration = Duration::from_secs(1);
 /// The minimum interval between two warnings about a conversion that is stuck.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
+const ADVICE: &str = "the Redis databases have the layout spread, in which a transaction or a script is atomic only for keys with one {tag}. In the layout single, all commands of a database are atomic and in order, as on one Redis server, but it uses one shard. `tercet cluster resp-layout single` converts them, and `--resp-layout spread` ends this notice";
+
 /// The state of the databases for which a command is parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct View {
     /// The databases' epoch.
     pub epoch: Epoch,
-    /// True if the cluster has the requests of [`Level::LAYOUTS`](engine::level::Level::LAYOUTS).
-    pub is_current: bool,
+    /// The requests that the cluster's feature level has.
+    pub support: Support,
     /// True if commands must wait for a conversion.
     pub is_converting: bool,
 }
@@ -49,6 +53,8 @@ pub struct Keeper {
     site: Arc<Site>,
     /// The value of `--resp-layout`, until it has been compared with the cluster's layout.
     asked: Mutex<Option<KeyLayout>>,
+    /// True until the node has said what the single layout would give, if it should.
+    must_advise: AtomicBool,
     /// True while `--resp-layout single` may still take effect.
     is_choosing: AtomicBool,
     /// True until the databases first serve after a start with `--resp-layout single`.
@@ -58,11 +64,13 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    pub fn new(site: Arc<Site>, asked: Option<KeyLayout>) -> Arc<Keeper> {
+    pub fn new(site: Arc<Site>, config: &Config) -> Arc<Keeper> {
+        let asked = config.resp_layout;
         let is_single = asked == Some(KeyLayout::Single);
         Arc::new(Keeper {
             site,
             asked: Mutex::new(asked),
+            must_advise: (config.resp.is_some() && asked.is_none()).into(),
             is_choosing: is_single.into(),
             is_starting: is_single.into(),
             is_running: Mutex::default(),
@@ -73,9 +81,10 @@ impl Keeper {
         // The flag is cleared only after the result of the choice is in `nodes`, so read it first.
         let (is_choosing, meta) = (self.is_choosing.load(SeqCst), self.site.nodes.load());
         let epoch = meta.resp_layout().epoch;
+        let rules = meta.level().rules();
         View {
             epoch,
-            is_current: meta.level().rules().layouts,
+            support: Support::of(rules.layouts, rules.steps),
             is_converting: !epoch.is_serving() || (is_choosing && epoch == Epoch::FIRST),
         }
     }
@@ -123,6 +132,12 @@ impl Keeper {
         }
         if !state.is_settled() || self.is_choosing.load(SeqCst) {
             return true;
+        }
+
+        let may_convert = meta.level().rules().layouts;
+        let must_advise = may_convert && self.must_advise.swap(false, SeqCst);
+        if must_advise && state.epoch == Epoch::FIRST {
+            info!("{ADVICE}");
         }
         if let Some(asked) = asked.take().filter(|it| *it != state.wanted) {
             warn!(

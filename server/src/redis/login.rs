@@ -1,15 +1,12 @@
-//! A Redis connection's credential, and the checks of its permissions.
-//!
-//! Each command is checked here, before it is batched with other connections' commands into one
-//! request. The engines check permissions too, but they refuse a request as a whole, so one
-//! forbidden command would fail every command in its batch.
+//! A Redis connection's credential, and the checks of its permissions on a gateway thread. Its
+//! front checks the commands on keys.
 
 use super::clients::Registration;
 use super::failure;
-use super::workers::Owner;
+use super::workers::{Owner, Source};
 use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
 use engine::audit::Outcome;
-use resp::{Part, Reply};
+use resp::{Reply, errors};
 use std::sync::Arc;
 use tls::Handshake;
 use wire::Code;
@@ -119,18 +116,18 @@ impl Permit {
     /// The key under which the Lua scheduler queues this caller's tasks.
     pub fn owner(&self) -> Owner {
         let principal = self.caller.principal();
-        Owner { principal, connection: self.connection }
+        Owner { principal, source: Source::Connection(self.connection) }
     }
 
-    /// Checks the permissions for a part of a command.
-    pub fn part(&self, part: &Part) -> Result<(), Reply> {
-        if self.caller.identity().is_none() {
-            return Ok(());
-        }
-        if matches!(part, Part::Script(_)) {
-            self.scripts()?;
-        }
-        part.keys().iter().try_for_each(|key| part.needs().try_for_each(|it| self.key(it, key)))
+    /// The caller, as its front knows it.
+    pub fn login(&self) -> front::Login {
+        let rights = self.caller.identity().map(|it| it.rights.clone());
+        front::Login { principal: self.caller.principal(), rights }
+    }
+
+    /// True if the caller may read all keys with a prefix.
+    pub fn reads_all(&self, prefix: &[u8]) -> bool {
+        self.caller.identity().is_none_or(|it| it.rights.allows(rules::CACHE_READ, prefix))
     }
 
     /// Checks the permission to run and load scripts.
@@ -156,7 +153,7 @@ impl Permit {
 
     /// Checks that the caller has at least one of the permissions `verbs` on `key`, which includes
     /// its database's prefix.
-    pub fn key(&self, verbs: Verbs, key: &[u8]) -> Result<(), Reply> {
+    fn key(&self, verbs: Verbs, key: &[u8]) -> Result<(), Reply> {
         self.require(Need { verbs, scope: Scope::Name(key) })
     }
 
@@ -174,6 +171,6 @@ impl Permit {
         }
         let denial = Denial::Lacks(need).to_string();
         self.guard.on_redis_refused(&self.caller, &denial, Code::NotAllowed);
-        Err(Reply::error(format!("NOPERM {denial}")))
+        Err(errors::denied(&denial))
     }
 }

@@ -1,29 +1,29 @@
-//! Stores Lua scripts, looks them up by SHA-1 digest, and runs them.
+//! Stores Lua scripts, and looks them up by SHA-1 digest.
 //!
 //! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches
 //! the scripts that it has seen.
 
+use super::keyspace;
 use super::login::Permit;
-use super::store::Store;
+use super::store::{Store, WAIT_FOR};
 use super::workers::{Worker, Workers};
-use super::{deadline, keyspace};
+use crate::http::within;
 use crate::pool::{Pool, Share, Use};
 use bytes::Bytes;
-use lua::{Outcome, Program, Sandbox, Script};
-use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost, errors};
+use lua::Script;
+use resp::{Reply, ScriptCommand, errors};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 use wire::auth::PrincipalId;
 use wire::cache::redis::SCRIPTS;
+use wire::cache::steps::DIGEST_BYTES;
 
 /// The maximum size of the node's script cache, in bytes. It also takes at most 1/8 of the pool's
 /// room for shares. When the cache is full, all scripts are evicted.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The overhead charged for each cached script, in bytes, in addition to the size of its source.
 const ENTRY_BYTES: usize = 256;
-const DIGEST_BYTES: usize = 40;
 
 /// A node's Lua threads and its cache of scripts.
 pub struct Scripts {
@@ -47,8 +47,7 @@ impl Cache {
 
     fn insert(&mut self, script: &Script) {
         self.by_digest.insert(script.sha().into(), script.clone());
-        self.bytes +=
-            script.source().len() + ENTRY_BYTES + script.simple().map_or(0, Program::memory_bytes);
+        self.bytes += script.source().len() + ENTRY_BYTES;
         self.share.resize(self.bytes);
     }
 }
@@ -95,29 +94,18 @@ impl Scripts {
     }
 }
 
-/// Returns the script that an `EVAL` or `EVALSHA` names, or `None` for an unknown digest.
-pub async fn of_call(store: &Store, eval: &Eval) -> Result<Option<Script>, Reply> {
-    match eval.is_digest {
-        true => find(store, &eval.script).await,
-        false => Ok(Some(store.scripts.remember(&eval.script))),
-    }
-}
-
-async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
+/// Looks for a script on this node, and then in the cluster.
+pub async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
     let digest = digest.to_ascii_lowercase();
     let cached = store.scripts.cached(&digest);
     if cached.is_some() || digest.len() != DIGEST_BYTES {
         return Ok(cached);
     }
-    match store.run_one(Part::get(key(&digest))).await {
-        error @ Reply::Error(_) => Err(error),
-        // Check that the stored source really has this digest. Any caller who may run scripts can
-        // overwrite the stored source, and could otherwise make other callers run different code.
-        Reply::Bulk(source) => {
-            Ok(Some(store.scripts.remember(&source)).filter(|it| it.sha().as_bytes() == digest))
-        }
-        _ => Ok(None),
-    }
+
+    // Check that the stored source really has this digest. Any caller who may run scripts can
+    // overwrite the stored source, and could otherwise make other callers run different code.
+    let stored = store.get(&key(&digest)).await?.map(|source| store.scripts.remember(&source));
+    Ok(stored.filter(|script| script.digest() == &digest[..]))
 }
 
 /// Runs a subcommand of `SCRIPT`.
@@ -136,10 +124,10 @@ pub async fn command(
                 if reply.is_error() { Err(reply) } else { Ok(()) }
             };
             let compiled = store.scripts.workers.run(permit.owner(), compile);
-            deadline::within(Instant::now(), compiled).await.ok_or(errors::OVERDUE)???;
+            within(WAIT_FOR, compiled).await.ok_or(errors::OVERDUE)???;
             store.scripts.remember(&source);
-            let stored = store.run_one(Part::set(key(digest.as_bytes()), source)).await;
-            if stored.is_error() { Err(stored) } else { Ok(Reply::bulk(digest)) }
+            store.put(&key(digest.as_bytes()), &source).await?;
+            Ok(Reply::bulk(digest))
         }
         ScriptCommand::Exists(digests) => {
             let mut found = Vec::new();
@@ -150,61 +138,15 @@ pub async fn command(
         }
         ScriptCommand::Flush => {
             let flushed = keyspace::delete(store, SCRIPTS, |_| true).await;
-            *lock(&store.scripts.cache) = Cache::new(&store.pool);
+            *lock(&store.scripts.cache) = Cache::new(&store.scripts.pool);
             store.scripts.flushes.fetch_add(1, SeqCst);
             flushed
         }
     }
 }
 
-/// One call of a script.
-pub struct Call<'a> {
-    pub script: &'a Script,
-    pub eval: &'a Eval,
-    pub permit: &'a Permit,
-}
-
-impl Call<'_> {
-    /// Runs the script in Lua. If it exceeds a sandbox limit, its changes to the overlay are
-    /// undone.
-    pub fn run(&self, sandbox: &mut Sandbox, overlay: &mut Overlay) -> Reply {
-        let (before, Eval { keys, args, .. }) = (overlay.clone(), self.eval);
-        match self
-            .with_host(overlay, |host| sandbox.run(self.script, keys, args, Protocol::Resp3, host))
-        {
-            Outcome::Finished(reply) => reply,
-            Outcome::Aborted(reply) => {
-                overlay.roll_back(before);
-                reply
-            }
-        }
-    }
-
-    /// Runs a simple script on this thread. After `None`, the caller must undo its changes, and use
-    /// [`Call::run`].
-    pub fn run_simple(&self, overlay: &mut Overlay) -> Option<Reply> {
-        let program = self.script.simple()?;
-        self.with_host(overlay, |host| program.run(&self.eval.keys, &self.eval.args, host))
-    }
-
-    fn with_host<T>(&self, overlay: &mut Overlay, run: impl FnOnce(&mut dyn lua::Host) -> T) -> T {
-        let (eval, context) = (self.eval, super::context(self.eval.database, self.eval.layout));
-        let is_read_only = eval.is_read_only || self.script.is_read_only();
-        let permit = &|part: &Part| self.permit.part(part);
-        run(&mut Host(ScriptHost { eval, context, is_read_only, overlay, permit }))
-    }
-}
-
-struct Host<'a>(ScriptHost<'a>);
-
-impl lua::Host for Host<'_> {
-    fn call(&mut self, command: &[Bytes]) -> Reply {
-        self.0.call(command)
-    }
-}
-
-fn key(digest: &[u8]) -> Bytes {
-    [SCRIPTS, digest].concat().into()
+fn key(digest: &[u8]) -> Vec<u8> {
+    [SCRIPTS, digest].concat()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

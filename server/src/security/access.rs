@@ -1,6 +1,7 @@
 //! The access rules of HTTP paths, and their enforcement.
 
 use super::{Caller, Guard, Refusal, Standing};
+use engine::audit::{Event, Outcome};
 use hyper::Method;
 use std::sync::atomic::Ordering::Relaxed;
 use wire::Code;
@@ -75,6 +76,24 @@ impl Guard {
         };
         count.fetch_add(1, Relaxed);
         self.audit.denied(caller, "redis command", target, code);
+    }
+
+    /// Counts a command that a script may not run. A shard's leader runs the script, and knows only
+    /// the caller's principal.
+    pub fn on_script_refused(&self, principal: PrincipalId, target: &str) {
+        self.counts.denials.fetch_add(1, Relaxed);
+
+        let policy = self.policy.load();
+        let name = policy.as_ref().and_then(|it| it.name_of(principal)).unwrap_or_default();
+        let event = || Event {
+            principal: name.into(),
+            token: None,
+            action: "redis command",
+            target: target.into(),
+            outcome: Outcome::Denied(Code::NotAllowed),
+            skipped: 0,
+        };
+        self.audit.write_sampled(event, None);
     }
 
     /// Checks a caller against a path's access rule. Once the node has started, every refusal is

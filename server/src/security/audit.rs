@@ -113,9 +113,16 @@ impl Audit {
     /// Records a refused action, unless `DENIALS_PER_SECOND` refusals were already recorded in this
     /// second.
     pub(super) fn denied(&self, caller: &Caller, action: &'static str, target: &str, code: Code) {
+        self.write_sampled(
+            || event_of(caller, action, target, Outcome::Denied(code)),
+            caller.address,
+        );
+    }
+
+    /// Writes a refusal's event, if it is in the sample.
+    pub(super) fn write_sampled(&self, event: impl FnOnce() -> Event, address: Option<SocketAddr>) {
         let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
-        let event = Event { skipped, ..event_of(caller, action, target, Outcome::Denied(code)) };
-        self.write(&event, caller.address);
+        self.write(&Event { skipped, ..event() }, address);
     }
 
     /// The number of records that could not be written.

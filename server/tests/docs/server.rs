@@ -64,7 +64,7 @@ fn scraped() -> String {
         listen: String::new(),
         advertise: String::new(),
         http: String::new(),
-        resp: None,
+        resp: Some(String::new()),
         started: Instant::now(),
         startup: Duration::ZERO,
         settings: Config::resolve(Settings::default()).expect("defaults are right").settings(),
@@ -80,6 +80,7 @@ fn scraped() -> String {
         fatal: None,
         lacking: 0,
         security: Default::default(),
+        redis: Default::default(),
         nodes: Meta::with_initial_members(ClusterId([1; 16]), 1, [].into_iter()),
     };
     metrics::text(&facts, &gathered)

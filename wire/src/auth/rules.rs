@@ -270,6 +270,9 @@ impl Checker<'_> {
                 // have an empty `ops`, which `operations` would refuse.
                 if ops.is_empty() { Ok(()) } else { self.operations(ops) }
             }
+            C::Commands(CacheCommands { steps, .. }) | C::Scripts(CacheScripts { steps, .. }) => {
+                self.steps(steps)
+            }
             C::Configure(it) => self.need(CACHE_MANAGE, Namespace(it.namespace)),
         }
     }
@@ -289,6 +292,7 @@ impl Checker<'_> {
                 let other_keys = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
                 other_keys.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
             }
+            Read::Queries(it) => self.steps(it.steps),
             Read::Directory(Show { key } | AskOwner { key }) => {
                 self.need(CACHE_READ_OR_MANAGE, Name(key))
             }
@@ -345,6 +349,20 @@ impl Checker<'_> {
             let Keyed { key, op, .. } = keyed.map_err(|_| Denial::Invalid)?;
             self.need(verbs_of(&op), Scope::Name(key))
         })
+    }
+
+    /// Checks steps. The commands that a script calls are checked when it runs.
+    #[inline(never)]
+    fn steps(self, encoded: &[u8]) -> Checked<'_> {
+        // As with a list, a caller without any permission must not be able to append to the log.
+        if encoded.is_empty() {
+            return Err(Denial::Invalid);
+        }
+        for step in cache::steps::each(encoded) {
+            let step = step.map_err(|_| Denial::Invalid)?;
+            step.requirements().try_for_each(|it| self.need(it.verbs, it.scope))?;
+        }
+        Ok(())
     }
 
     /// A condition reveals whether an entry has a value, so it needs the permission to read.

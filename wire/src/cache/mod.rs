@@ -17,6 +17,7 @@ pub mod fill;
 pub mod namespaces;
 pub mod ops;
 pub mod redis;
+pub mod steps;
 
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;

@@ -175,6 +175,8 @@ operations! {
             CacheOp::Execute(Execute { ops, conditions, epoch: Some(Epoch(epoch)), after })
         },
         CacheHold<'a>: |it| CacheOp::Hold(it),
+        CacheCommands<'a>: |it| CacheOp::Commands(it),
+        CacheScripts<'a>: |it| CacheOp::Scripts(it),
     }
 
     Batch {
@@ -194,6 +196,7 @@ operations! {
         CacheFetchIn<'a>: |CacheFetchIn { key, more, epoch, hold }| {
             Read::Fetch(Fetch { key, more, epoch: Some(Epoch(epoch)), hold })
         },
+        CacheQueries<'a>: |it| Read::Queries(it),
         CacheList<'a>: |it| Read::Keys(it),
         CacheWatch<'a>: |it| Read::Changes(it),
         CacheNamespaces: |_| Read::Namespaces { only: None },

@@ -5,6 +5,7 @@
 
 use super::*;
 use crate::cache::ops::{self, Keyed};
+use crate::cache::steps;
 use crate::limits::APPLY_OPS_MAX;
 use crate::message::*;
 
@@ -50,6 +51,8 @@ pub enum Keys<'a> {
     /// The keys of an encoded list of [operations](crate::cache::ops). That includes those that the
     /// list only reads: if one was evicted, near caches must first stop serving its old value.
     List(&'a [u8]),
+    /// The keys of encoded [steps](crate::cache::steps), again with those that are only read.
+    Steps(&'a [u8]),
 }
 
 impl<'a> Op<'a> {
@@ -174,6 +177,10 @@ impl<'a> CacheOp<'a> {
             CacheOp::Execute(Execute { ops, .. }) | CacheOp::Hold(CacheHold { ops, .. }) => {
                 Footprint { keys: Keys::List(ops), ..none() }
             }
+            CacheOp::Commands(CacheCommands { steps, .. })
+            | CacheOp::Scripts(CacheScripts { steps, .. }) => {
+                Footprint { keys: Keys::Steps(steps), ..none() }
+            }
         }
     }
 }
@@ -205,6 +212,7 @@ impl<'a> Read<'a> {
             Read::Entry { .. }
             | Read::Entries(_)
             | Read::Fetch(_)
+            | Read::Queries(_)
             | Read::Usage { .. }
             | Read::Directory(Show { .. } | AskOwner { .. })
             | Read::LockValue { .. }
@@ -227,24 +235,31 @@ impl<'a> Command<'a> {
     /// True if the command may carry a value or a message.
     pub fn carries_data(&self) -> bool {
         let footprint = self.op.footprint();
-        let Keys::List(list) = footprint.keys else {
-            return footprint.has_value || self.may_push();
-        };
-
-        let mut list = Keyed::each(list).map_while(Result::ok);
-        list.any(|keyed| matches!(keyed.op, ops::Op::Put(..) | ops::Op::Append(_)))
+        match footprint.keys {
+            Keys::List(list) => {
+                let mut list = Keyed::each(list).map_while(Result::ok);
+                list.any(|keyed| matches!(keyed.op, ops::Op::Put(..) | ops::Op::Append(_)))
+            }
+            Keys::Steps(encoded) => {
+                let mut actions = steps::each(encoded).map_while(Result::ok).map(|it| it.action);
+                actions.any(|it| it.grows() && !matches!(it, steps::Action::Add(_)))
+            }
+            Keys::None | Keys::One(_) => footprint.has_value || self.may_push(),
+        }
     }
 
     /// The cache keys that the command may write, including those of a batch.
     pub fn keys_written(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut single = None;
         let mut list: &[u8] = &[];
+        let mut encoded_steps: &[u8] = &[];
         let mut batch = None;
         match (&self.op, self.op.footprint().keys) {
             _ if self.is_keyless_cache_write() => single = self.name,
             (Op::Batch(writes), _) => batch = Some(writes.writes()),
             (_, Keys::One(key)) => single = Some(key),
             (_, Keys::List(ops)) => list = ops,
+            (_, Keys::Steps(encoded)) => encoded_steps = encoded,
             (_, Keys::None) => {}
         }
 
@@ -253,7 +268,8 @@ impl<'a> Command<'a> {
             let Op::Cache(op) = write.op else { return None };
             op.key()
         });
-        single.into_iter().chain(batched).chain(listed)
+        let stepped = steps::each(encoded_steps).map_while(Result::ok).flat_map(|it| it.names());
+        single.into_iter().chain(batched).chain(listed).chain(stepped)
     }
 
     /// True for an empty batch or list, and for an invalid write with an idempotency key. Such a

@@ -166,6 +166,10 @@ pub enum CacheOp<'a> {
     Execute(Execute<'a>),
     /// Takes a step of a staged group of operations.
     Hold(CacheHold<'a>),
+    /// Runs groups of steps.
+    Commands(CacheCommands<'a>),
+    /// Has the leader run groups of steps with scripts. It is never logged.
+    Scripts(CacheScripts<'a>),
 }
 
 /// The operands of a change of a cache namespace.
@@ -208,6 +212,8 @@ pub enum Read<'a> {
     Entries(CacheRead<'a>),
     /// Several cache entries, with their TTLs.
     Fetch(Fetch<'a>),
+    /// The results of steps that only read.
+    Queries(CacheQueries<'a>),
     /// A page of cache keys.
     Keys(CacheList<'a>),
     /// The changes of cache keys.
@@ -286,7 +292,8 @@ impl<'a> Read<'a> {
             | Read::Entries(CacheRead { key, .. })
             | Read::Fetch(Fetch { key, .. })
             | Read::Directory(Show { key } | AskOwner { key }) => Some(key),
-            Read::LockValue { name }
+            Read::Queries(CacheQueries { name, .. })
+            | Read::LockValue { name }
             | Read::Lock { name }
             | Read::LockNotice(LockWatch { name, .. })
             | Read::Queue(QueueShow { name, .. })

@@ -416,8 +416,9 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
             step: HoldStep = HoldStep::Begin,
             /// A key that the hold covers.
             name: name = b"redis0/cart/{7}",
-            /// Up to 256 deletions, and puts that have no condition and do not keep a TTL. Empty
-            /// unless they are staged.
+            /// Up to 256 deletions, and puts that have no condition and do not keep a TTL. From
+            /// feature level 24, also puts that keep the TTL of a key that must exist. Empty unless
+            /// they are staged.
             ops: bytes = b"",
         }
 
@@ -471,6 +472,58 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
         0x65 CacheAutoEvicting "list namespaces with automatic eviction": level 24, reads -> CachePolicies {
             /// Reserved; must be 0.
             reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Runs groups of steps on the entries of one shard, in order, and returns their values.
+        /// The shard may stop before any group, and the sender then sends the rest in another call.
+        /// If a key belongs to another shard, the request fails with `batch-apart`. Answered with
+        /// [`QueueRows`], which has a row for each group that ran, and may begin with a text as for
+        /// [`CacheApply`].
+        0x66 CacheCommands<'a> "write": level 24 -> QueueRows {
+            /// The identity of this call, which makes retries safe.
+            call: call = call(49, 48),
+            /// The epoch of the Redis databases, as the sender knows it.
+            epoch: u64 = 0,
+            /// The sequence number of an unanswered call of this session, all of whose groups must
+            /// have run first; 0 = none. Until it is applied, the request fails with `busy`.
+            after: u64 = 48,
+            /// The leader's round of scripts whose effects the steps are; 0 = none.
+            round: u64 = 0,
+            /// A name that selects the shard, such as the first key.
+            name: name = b"redis0/visits",
+            /// The steps, concatenated. For their format, see [`crate::cache::steps`].
+            steps: bytes = &crate::cache::steps::example(crate::cache::steps::Action::Add(1)),
+        }
+
+        /// Like [`CacheCommands`], for steps that only read. It is linearizable, and is not logged.
+        /// Answered with [`QueueRows`].
+        0x67 CacheQueries<'a> "read": level 24, reads -> QueueRows {
+            /// The epoch of the Redis databases, as the sender knows it.
+            epoch: u64 = 0,
+            /// The first key.
+            name: name = b"redis0/visits",
+            /// The steps, concatenated.
+            steps: bytes = &crate::cache::steps::example(crate::cache::steps::Action::Get),
+        }
+
+        /// Like [`CacheCommands`], for steps that include scripts. The leader runs them once, and
+        /// logs their effects as a [`CacheCommands`] of the same call. It stops before a script
+        /// whose source it lacks. Answered with [`QueueRows`].
+        0x68 CacheScripts<'a> "run scripts": level 24 -> QueueRows {
+            /// The identity of this call, which makes retries safe.
+            call: call = call(50, 49),
+            /// The epoch of the Redis databases, as the sender knows it.
+            epoch: u64 = 0,
+            /// 1 if this call has been sent before. The result of a first attempt that only reads
+            /// is not logged.
+            is_retry: u8 in (0..=1) = 0,
+            /// A name that selects the shard, such as the first key.
+            name: name = b"redis0/visits",
+            /// The steps, concatenated.
+            steps: bytes = &crate::cache::steps::example(crate::cache::steps::Action::Get),
+            /// The sources of scripts that the leader may lack, each preceded by its length as a
+            /// u32.
+            sources: bytes = b"\x08\0\0\0return 1",
         }
     }
 ]}}}

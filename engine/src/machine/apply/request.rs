@@ -11,10 +11,11 @@ use crate::ids::SessionId;
 use crate::machine::cache::List;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::CallStatus;
-use crate::machine::{Applied, ApplyContext, Machine, Outcome, Probe};
-use wire::Code;
+use crate::machine::{Applied, ApplyContext, Machine, Outcome, Probe, Results};
 use wire::auth::PrincipalId;
 use wire::command::{CacheOp, Command, Execute, Op, SessionOp};
+use wire::message::CacheCommands;
+use wire::{Call, Code};
 
 impl Machine {
     /// Applies a client's command. If the command is a cache put without an envelope, the caller
@@ -114,6 +115,7 @@ impl Machine {
             Op::Lock(op) => self.locks.request(&mut self.registry, caller, op, context),
             Op::Queue(op) => self.queues.request(&mut self.registry, caller, op, context),
             Op::Cache(CacheOp::Execute(list)) => self.execute(caller, list),
+            Op::Cache(CacheOp::Commands(request)) => self.run_commands(caller, request),
             Op::Cache(op) => self.cache.request(&mut self.registry, op),
             Op::Batch(batch) => match self.apply_batch(caller, batch, context) {
                 Outcome::Refused { code: Code::Busy, .. } => Verdict::NotYet,
@@ -144,5 +146,28 @@ impl Machine {
         // A leader logs the shard's range soon after the shard starts.
         let Some(range) = self.range() else { return Verdict::NotYet };
         self.cache.apply(&mut self.registry, range, List { ops, conditions, epoch })
+    }
+
+    /// Applies groups of steps, once the call that they follow has been applied. If that one has
+    /// stopped early, none of them runs.
+    #[inline(never)]
+    fn run_commands(&mut self, caller: SessionCall, request: &CacheCommands<'_>) -> Verdict {
+        // Only the ordinary window counts the results that it remembers.
+        if Call::is_in_wait_window(caller.sequence) {
+            return Verdict::refused(Code::BadMessage);
+        }
+
+        if request.after != 0 {
+            let earlier = self.registry.recall(caller.session, request.after);
+            let CallStatus::Done(Outcome::Results(earlier)) = earlier else {
+                return Verdict::NotYet;
+            };
+            if earlier.mark().is_none() {
+                return Verdict::Now(Outcome::Results(Results::new(request.round, None, &[])));
+            }
+        }
+
+        let Some(range) = self.range() else { return Verdict::NotYet };
+        self.cache.run_commands(&mut self.registry, range, request)
     }
 }

@@ -28,12 +28,11 @@ mod inspect;
 pub(super) mod entry;
 mod foreign;
 mod holds;
+mod lists;
 mod namespaces;
-mod ops;
 mod order;
 mod owners;
 mod recency;
-mod removals;
 pub(super) mod replacement;
 pub(super) mod budget;
 mod shadow;
@@ -41,7 +40,8 @@ mod show;
 mod batch;
 pub(super) mod prefetch;
 
-pub(super) use self::ops::{Fetch, List};
+pub(super) use self::lists::released::{Fetch, List};
+pub use self::lists::results::Results;
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;
@@ -51,11 +51,11 @@ use self::compat::writes_evict;
 use self::entry::cost::Charge;
 use self::entry::{Blocks, CacheEntry, EntryTable};
 use self::holds::Holds;
+use self::lists::removals::Removals;
 use self::namespaces::Namespace;
 use self::order::{ENTRIES_MAX, EntryOrder};
 use self::owners::EntryOwner;
 use self::recency::Recency;
-use self::removals::Removals;
 use self::replacement::Replacement;
 use super::codec::Corrupt;
 use super::collections::table::{Probe, Row, Table};
@@ -175,6 +175,8 @@ pub(super) struct Cache {
     removals: Removals,
     /// True while a batch is being applied. Eviction is deferred until the batch's last write.
     is_batch: bool,
+    /// True while this replica leads. Not replicated.
+    pub is_leading: bool,
 }
 
 /// This replica's counts of cache hits and misses.
@@ -339,6 +341,7 @@ impl Cache {
             changes: Changes::default(),
             removals: Removals::default(),
             is_batch: false,
+            is_leading: false,
         }
     }
 
@@ -418,14 +421,19 @@ impl Cache {
             return View::Due;
         }
 
+        self.count_hit(&probe, key, entry);
+        View::Entry { version: entry.version, value: entry.value() }
+    }
+
+    /// Counts a read of an entry, in the read statistics and for eviction.
+    #[inline(always)]
+    fn count_hit(&self, probe: &Probe, key: &[u8], entry: &CacheEntry) {
         self.count_read(key, |reads| &reads.hits);
         let pool = &self.pools[usize::from(entry.pool)];
         pool.note_read(entry);
 
         // The shadow cache simulates the eviction policy that the pool does not use.
-        pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, Some(entry.cost())));
-
-        View::Entry { version: entry.version, value: entry.value() }
+        pool.replacement.update_shadow(|shadow| shadow.on_read(probe, Some(entry.cost())));
     }
 
     /// Counts a read of an absent key, in the read statistics and in the shadow cache of the pool
@@ -475,8 +483,10 @@ impl Cache {
                 self.configure(registry, namespace, *policy, *eviction, setter)
             }
             CacheOp::Hold(it) => return self.step_hold(registry, it),
-            // `Execute` is a list of operations, which `apply/request.rs` runs itself.
-            CacheOp::Execute(_) => {
+            // A leader logs only the effects of scripts.
+            CacheOp::Scripts(_) => Outcome::refused(Code::UnknownKind),
+            // `apply/request.rs` runs lists of operations itself.
+            CacheOp::Execute(_) | CacheOp::Commands(_) => {
                 unreachable!("a list needs the shard's range, which `apply/` has")
             }
         })

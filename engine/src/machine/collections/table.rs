@@ -128,7 +128,8 @@ impl Probe {
         BucketEntry { tag: self.tag, slot }
     }
 
-    fn spread(&self) -> u64 {
+    /// Returns a hash of the key for a table of `hashbrown`.
+    pub(in crate::machine) fn spread(&self) -> u64 {
         self.entry(0).spread()
     }
 }

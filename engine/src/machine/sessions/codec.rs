@@ -18,6 +18,7 @@
 //!           or 8 | wait | mode u8 | lease ms u32 | transaction | minimum hold ms u32 | permits u32, from level 6 on
 //!           or 9 | wait | visibility ms u32 | most u16 | side u8 | fill u8 | ahead u8 | overflow u8
 //!           or 10 | rows of deliveries    or  11 | rows of receipts, all three from level 12 on
+//!           or 12 | results of steps, from level 24 on
 //! wait:     ticket u64 | deadline u64 | name of the lock or queue | since u64 | note, from level 6 on
 //! transaction: number u64 | start time in ms u64
 //! state: 0 = live, 1 = ended (the row is removed at its deadline); plus 2 for a plain lease, 4 for a keyed one
@@ -37,7 +38,6 @@ use super::window::{CallState, Window};
 use super::{SessionRegistry, Timer, Transaction};
 use crate::ids::SessionId;
 use crate::level::Level;
-use crate::machine::Outcome;
 use crate::machine::codec::{
     Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
     VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_TRANSACTIONS,
@@ -45,6 +45,7 @@ use crate::machine::codec::{
 };
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, free_map_slice};
+use crate::machine::{Outcome, Results};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -68,6 +69,7 @@ mod tag {
     pub(super) const RECEIVE: u8 = 9;
     pub(super) const DELIVERIES: u8 = 10;
     pub(super) const RECEIPTS: u8 = 11;
+    pub(super) const RESULTS: u8 = 12;
 }
 
 impl SessionRegistry {
@@ -510,6 +512,10 @@ pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
                 row.write(out);
             }
         }
+        Outcome::Results(results) => {
+            out.put_u8(tag::RESULTS);
+            put_bytes(out, results.encoded());
+        }
         Outcome::Refused { code, detail } => {
             out.put_u8(if detail.is_some() { tag::REFUSED_WITH_DETAIL } else { tag::REFUSED });
             out.put_u16(code.number());
@@ -587,6 +593,7 @@ fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Ca
         }
         tag::DELIVERIES => Outcome::Deliveries(read_receipts(from)?[..].into()),
         tag::RECEIPTS => Outcome::Receipts(read_receipts(from)?[..].into()),
+        tag::RESULTS => Outcome::Results(Results::decode(from.bytes()?).ok_or(Corrupt::Malformed)?),
         tag @ (tag::LOCK
         | tag::LOCK_IN_TRANSACTION
         | tag::LOCK_EXTENDED

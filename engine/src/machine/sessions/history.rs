@@ -473,6 +473,7 @@ fn end_of(outcome: &Outcome) -> EndReason {
         Outcome::Done { .. }
         | Outcome::Delivered { .. }
         | Outcome::Deliveries(_)
-        | Outcome::Receipts(_) => EndReason::Granted,
+        | Outcome::Receipts(_)
+        | Outcome::Results(_) => EndReason::Granted,
     }
 }

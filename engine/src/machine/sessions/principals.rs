@@ -119,7 +119,8 @@ impl SessionRegistry {
         Footprint {
             sessions: bytes(SharedTable::RecentSessions)
                 + bytes(SharedTable::WaitingCalls)
-                + replies * SharedTable::WaitingCalls.row_bytes(),
+                + replies * SharedTable::WaitingCalls.row_bytes()
+                + self.remembered_bytes(),
             locks: bytes(SharedTable::Leases)
                 + self.lock_waiters() * SharedTable::Grants.row_bytes(),
             records: self.records_fill().used * SharedTable::Records.row_bytes(),

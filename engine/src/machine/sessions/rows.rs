@@ -40,6 +40,8 @@ pub(super) struct Sessions {
     pub(super) leases_to_check: Vec<u32>,
     /// The total number of calls in all sessions' `Session::separate` windows.
     pub(super) separate_call_count: usize,
+    /// The total size of the results of steps in all sessions' windows, in bytes.
+    remembered_bytes: u64,
     /// The number of sessions that have expired since this replica started. Not replicated state.
     expired: u64,
     /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit
@@ -154,6 +156,7 @@ impl Sessions {
             leases: 0,
             leases_to_check: Vec::new(),
             separate_call_count: 0,
+            remembered_bytes: 0,
             expired: 0,
             recent: Box::new([const { Cell::new(NIL) }; RECENT]),
             ended: EndedIds::default(),
@@ -440,7 +443,8 @@ impl SessionRegistry {
     /// calls remain that still wait.
     fn discard_answered_calls(&mut self, slot: u32) {
         let session = self.sessions.table.row_mut(slot);
-        session.window = Window::default();
+        let calls = core::mem::take(&mut session.window).calls;
+        let freed_bytes: u64 = calls.iter().map(|(_, call_state)| call_state.results_bytes()).sum();
 
         let count_before = session.separate_count();
         if let Some(separate) = &mut session.separate {
@@ -448,6 +452,7 @@ impl SessionRegistry {
         }
         let still_waiting = session.separate_count();
         self.sessions.separate_call_count -= count_before - still_waiting;
+        self.sessions.remembered_bytes -= freed_bytes;
 
         let remaining_waits = still_waiting + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == remaining_waits, "all others have ended");
@@ -572,11 +577,17 @@ impl SessionRegistry {
     pub(in crate::machine) fn take_answered(&mut self, slot: u32) -> Option<u32> {
         let window = &mut self.sessions.table.row_mut(slot).window;
         while let Some(call_state) = window.take_answered() {
+            self.sessions.remembered_bytes -= call_state.results_bytes();
             if let CallState::Waiting(waiter) = call_state {
                 return Some(waiter);
             }
         }
         None
+    }
+
+    /// The total size of the results of steps that are kept for retries, in bytes.
+    pub(in crate::machine) fn remembered_bytes(&self) -> u64 {
+        self.sessions.remembered_bytes
     }
 
     /// Looks up a call in its session's deduplication window.
@@ -599,6 +610,7 @@ impl SessionRegistry {
     #[inline(always)]
     pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, call_state: CallState) {
         self.sessions.separate_call_count += usize::from(Call::is_in_wait_window(sequence));
+        self.sessions.remembered_bytes += call_state.results_bytes();
         self.sessions.table.row_mut(slot).window_of_mut(sequence).set(sequence, call_state);
     }
 }

@@ -28,6 +28,17 @@ pub(in crate::machine) enum CallState {
     Waiting(u32),
 }
 
+impl CallState {
+    /// The size of the call's results, if it has steps, in bytes.
+    #[inline(always)]
+    pub(super) fn results_bytes(&self) -> u64 {
+        match self {
+            CallState::Outcome(Outcome::Results(results)) => results.rows().len() as u64,
+            _ => 0,
+        }
+    }
+}
+
 impl Window {
     #[inline(always)]
     fn find(&self, sequence: u64) -> Result<usize, usize> {

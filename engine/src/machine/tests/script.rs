@@ -168,6 +168,7 @@ impl Play {
     fn describe(&self, outcome: Outcome) -> String {
         match outcome {
             Outcome::Deliveries(_) | Outcome::Receipts(_) => unreachable!("no script has topics"),
+            Outcome::Results(_) => unreachable!("no script has steps"),
             Outcome::Done { token: 0 } => "done".into(),
             Outcome::Done { token } => format!("done {token}"),
             Outcome::Delivered { id, delivery } => {

@@ -87,6 +87,7 @@ fn listed_by(read: &Read<'_>) -> Option<Verbs> {
         | Read::Fill { .. }
         | Read::Entries(_)
         | Read::Fetch(_)
+        | Read::Queries(_)
         | Read::Usage { .. }
         | Read::Directory(_)
         | Read::LockValue { .. }

@@ -30,7 +30,7 @@ use crate::time::Time;
 use wire::Code;
 use wire::auth::Quota;
 use wire::cache::ops::Keyed;
-use wire::cache::read_keys;
+use wire::cache::{read_keys, steps};
 use wire::command::Command;
 use wire::command::{Keys, Op, Read};
 use wire::message::ConnectionRequest;
@@ -339,10 +339,18 @@ impl Charge {
         let more = match (&command.op, command.op.footprint().keys) {
             (Op::Read(Read::Fetch(fetch)), _) => read_keys(fetch.more).map_or(0, |keys| keys.len()),
             (_, Keys::List(ops)) => Keyed::each(ops).skip(1).count(),
+            (Op::Read(Read::Queries(it)), _) => count_requests(it.steps).saturating_sub(1),
+            (_, Keys::Steps(encoded)) => count_requests(encoded).saturating_sub(1),
             _ => 0,
         };
         Charge { requests: 1 + more as u32, bytes }
     }
+}
+
+/// The number of requests that encoded steps count as. A step that only serves another is free.
+fn count_requests(encoded: &[u8]) -> usize {
+    let all = steps::each(encoded).map_while(Result::ok);
+    all.filter(|it| !it.is_conditional && it.action != steps::Action::Declare).count()
 }
 
 /// The token bucket to which a request is charged.

@@ -23,6 +23,7 @@ mod principals;
 mod queues;
 mod reads;
 mod runs;
+mod scripts;
 mod services;
 mod shares;
 pub(super) mod watches;
@@ -42,6 +43,7 @@ use base::stage::Awaited;
 use outbox::Outbox;
 use principals::Principals;
 use runs::Run;
+use scripts::Scripts;
 use services::Services;
 use shares::Shares;
 use watches::Watches;
@@ -55,6 +57,7 @@ pub(super) struct Leader {
     pub admission: Admission,
     principals: Principals,
     shares: Shares,
+    scripts: Scripts,
     run: Run,
     /// The time at which the [`lingering`] acquires are proposed, or `Time::MAX` if there are none.
     lingering_ends_at: Time,
@@ -80,6 +83,7 @@ impl Leader {
             admission: Admission::new(),
             principals: Principals::new(replica),
             shares: Shares::default(),
+            scripts: Scripts::new(replica.machine_config.secret),
             run: Run::NONE,
             lingering_ends_at: Time::MAX,
             shared_barrier: None,
@@ -94,6 +98,7 @@ impl Leader {
         let hint = Hint::retry(20);
         self.base.depose(replica, step, hint);
         self.watches.depose(step, hint);
+        self.scripts.depose(replica, step, hint);
         self.services.depose(step, hint)
     }
 
@@ -125,6 +130,10 @@ impl Leader {
         // Refuse the staged writes that have timed out, and propose those that waited for a
         // leadership transfer that has failed.
         self.maintain_stage(replica, step);
+
+        if self.scripts.is_active() {
+            self.advance_scripts(replica, step);
+        }
 
         // Propose the leader's own entries, such as an outage, session renewals or a tick.
         self.base.with(replica).advance_outage(step);
@@ -177,6 +186,7 @@ impl Leader {
         let at = self.base.wake_at(replica).min(self.watches.wake_at()).min(self.admission.wake_at);
         at.min(self.outbox.wake_at())
             .min(self.services.wake_at(replica))
+            .min(self.scripts.wake_at(replica))
             .min(self.lingering_ends_at)
     }
 }

@@ -106,6 +106,7 @@ impl Services {
             }
             Awaited::NextWrite => false,
             Awaited::Loan => self.intercepts(cx, step, proposal, command),
+            Awaited::Round(_) | Awaited::Reservation(_) => unreachable!("scripts release these"),
             Awaited::Transfer | Awaited::Room => {
                 self.near_caches.awaits_invalidation(cx, step, proposal, command)
             }

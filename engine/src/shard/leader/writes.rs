@@ -21,7 +21,7 @@ use wire::Code;
 use wire::auth::rules::TOPIC_SUBSCRIBED;
 use wire::auth::{Denial, Need, Scope};
 use wire::command::Command;
-use wire::command::{Op, QueueOp, SessionOp};
+use wire::command::{CacheOp, Op, QueueOp, SessionOp};
 use wire::message::QueueSubscribe;
 use wire::queues::SubscriptionAction;
 use wire::queues::subscription::Address;
@@ -70,6 +70,74 @@ impl Leader {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
 
+        if let Op::Cache(CacheOp::Scripts(request)) = &command.op {
+            return self.on_scripts(replica, step, proposal, request);
+        }
+        if self.scripts.is_active()
+            && let Some(awaited) = self.scripts.awaited_by(command, None)
+        {
+            return self.base.with(replica).hold_back(step, awaited, proposal);
+        }
+        self.admit_and_propose(replica, step, proposal, command, may_linger);
+    }
+
+    /// Continues with the effects of scripts that have run in `round`.
+    pub(super) fn on_effects(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+        round: u64,
+    ) {
+        self.end_lingering(replica, step);
+        match self.scripts.awaited_by(command, Some(round)) {
+            Some(awaited) => self.base.with(replica).hold_back(step, awaited, proposal),
+            None => self.admit_released(replica, step, proposal, command),
+        }
+    }
+
+    /// Continues with a write that has waited for scripts, and so is checked again.
+    #[inline(never)]
+    fn admit_released(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) {
+        let is_refused = proposal.sender.is_authenticated()
+            && self.refuses_for_principal(replica, step, proposal, command);
+        if !is_refused {
+            let may_linger = false;
+            self.admit_and_propose(replica, step, proposal, command, may_linger);
+        }
+    }
+
+    /// Continues with the writes that waited for a round of scripts, in their order of arrival.
+    pub(super) fn release_reservation(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        round: u64,
+    ) {
+        while let Some(staged) = self.base.stage.take(Awaited::Reservation(round)) {
+            let proposal = &staged.proposal();
+            let command = &Command::view(proposal.kind, proposal.body).expect("it was validated");
+            self.end_lingering(replica, step);
+            self.admit_released(replica, step, proposal, command);
+        }
+    }
+
+    #[inline(always)]
+    fn admit_and_propose(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+        may_linger: bool,
+    ) {
         // The write may have to wait for room, or for a service. Whichever of them stages or
         // refuses the write is responsible for its reply.
         match self.admission.admit(&mut self.base.with(replica), step, proposal, command) {
@@ -248,6 +316,9 @@ impl Leader {
         command: &Command<'_>,
     ) {
         self.services.on_proposed(command, index);
+        if self.scripts.is_active() {
+            self.scripts.on_proposed(command, index);
+        }
         if proposal.sender.is_authenticated() && !matches!(command.op, Op::Cache(_)) {
             self.principals.on_proposed(index, proposal.sender.principal, command);
         }
@@ -404,6 +475,11 @@ impl Leader {
                     self.admission.explain(replica, step, (caller, call, index), Code::StateFull)
                 });
             }
+            Applied::Done(Outcome::Results(results)) => {
+                step.reply_with_results(caller, results.rows(), |step| {
+                    self.admission.explain(replica, step, (caller, call, index), Code::StateFull)
+                });
+            }
             Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
             Applied::Waiting => {
                 // A retry replaces the earlier request, which gets no reply.
@@ -439,6 +515,9 @@ impl Leader {
             }
             Outcome::Receipts(receipts) => {
                 return step.reply_with_receipts(caller, &receipts, |_| None);
+            }
+            Outcome::Results(results) => {
+                return step.reply_with_results(caller, results.rows(), |_| None);
             }
 
             // These name queue messages, which the services send.

@@ -393,6 +393,13 @@ impl State {
         }
     }
 
+    /// Records whether this replica leads.
+    pub(in crate::shard) fn set_leading(&mut self, is_leading: bool) {
+        if let State::Data(machine) = self {
+            machine.set_leading(is_leading);
+        }
+    }
+
     /// As [`State::machine`], but mutable.
     pub(in crate::shard) fn machine_mut(&mut self) -> &mut Machine {
         match self {

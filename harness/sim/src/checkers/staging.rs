@@ -15,7 +15,10 @@ use engine::shard::Shard;
 use engine::shard::{CallId, Caller};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::{CacheApply, CacheBatch, CacheExecute, CacheOnce, LockGuarded, SessionRequest};
+use wire::message::{
+    CacheApply, CacheBatch, CacheCommands, CacheExecute, CacheOnce, CacheScripts, LockGuarded,
+    SessionRequest,
+};
 use wire::request::Family;
 use wire::{Kind, Request};
 
@@ -81,7 +84,10 @@ impl Staging {
         for shard in engine.shards() {
             let (raft, group) = (shard.raft(), shard.group());
             let key = (node.0, node.1, group);
-            let calls: VecDeque<_> = shard.staged().collect();
+            // Scripts leave the stage to run, and are answered later.
+            let calls =
+                shard.staged().filter(|(awaited, ..)| !matches!(awaited, Awaited::Round(_)));
+            let calls = VecDeque::from_iter(calls);
             let watchers = self.watchers.remove(&key).filter(|_| !raft.is_leader());
             let connected = watchers.iter().flatten().filter(|it| engine.is_connected(it.conn));
             self.owed.extend(connected.map(|caller| (caller.conn.index, caller.request)));
@@ -153,8 +159,14 @@ impl Unstaged {
                 let Some(at) = logged.iter().position(|it| it == call) else {
                     return Some(*caller);
                 };
-                let may_wait_again =
-                    [CacheApply::KIND, CacheExecute::KIND, CacheBatch::KIND].contains(&caller.kind);
+                let may_wait_again = [
+                    CacheApply::KIND,
+                    CacheExecute::KIND,
+                    CacheBatch::KIND,
+                    CacheCommands::KIND,
+                    CacheScripts::KIND,
+                ]
+                .contains(&caller.kind);
                 logged.drain(if may_wait_again { at } else { 0 }..=at);
             }
         }

@@ -41,7 +41,10 @@ pub(crate) fn check(timing: Timing) {
         came_to(TimePart::Commit) || !came_to(TimePart::Apply),
         "it was committed first: {timing:?}"
     );
-    if timing.trace != Trace::None && !timing.facts.reads && timing.refusal.is_none() {
+
+    // Scripts that have only read need no entry.
+    let writes = !timing.facts.reads && timing.facts.kind() != wire::message::CacheScripts::KIND;
+    if timing.trace != Trace::None && writes && timing.refusal.is_none() {
         assert!(came_to(TimePart::Apply), "a write is answered from its entry: {timing:?}");
     }
 }

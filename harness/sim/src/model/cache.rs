@@ -7,8 +7,8 @@ use super::{
 };
 use crate::workload::calls::Expect;
 use engine::machine::read_victims;
-use wire::cache::ChangeKind;
 use wire::cache::namespaces::Policy;
+use wire::cache::{ChangeKind, steps};
 use wire::message::{CacheIncrement, CacheRequest};
 use wire::{Code, Request};
 
@@ -56,6 +56,12 @@ impl Model {
             CacheRequest::CacheExecute(m) => {
                 let is_valid = m.conditions.is_empty() || m.conditions.starts_with(&[0, 0]);
                 self.apply_list(by, if is_valid { m.ops } else { &[] }, m.epoch > 0)
+            }
+            // Their steps are invalid, or for an epoch that never comes.
+            CacheRequest::CacheCommands(m) => {
+                let is_valid = !m.steps.is_empty() && steps::each(m.steps).all(|it| it.is_ok());
+                let is_refused = m.after == 0 && self.lists.has_range && !is_valid;
+                Answer::Refused(if is_refused { Code::BadMessage } else { Code::Busy }, None)
             }
             CacheRequest::CacheHold(_) => Answer::Refused(Code::BadMessage, None),
             _ if key.is_some_and(|key| self.is_owned(key)) => Answer::Refused(Code::Busy, None),

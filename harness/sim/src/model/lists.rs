@@ -32,7 +32,7 @@ const DATABASE_PARTS: [usize; 6] = [2, 8, 16, 32, 64, 128];
 #[derive(Clone, Default)]
 pub(super) struct Lists {
     /// True once the shard's log has a `SHARD_RANGE` entry.
-    has_range: bool,
+    pub(super) has_range: bool,
     /// The time at which the shard's latest `SPLIT` entry was committed.
     cut_at: Option<Time>,
     results: BTreeMap<(Id, u64), Vec<Outcome>>,

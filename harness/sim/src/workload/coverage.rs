@@ -224,11 +224,15 @@ const SUBSCRIPTIONS: &[(&str, &[&str])] = &[
 /// The cells of runs of the Redis port.
 const REDIS: &[(&str, &[&str])] = &[
     ("pipeline", &["answered in spread", "answered in single", "timed out", "not applied"]),
+    ("pipeline", &["emulated"]),
+    ("counter", &["incremented: Plain", "incremented: Script", "read: Plain", "read: Script"]),
+    ("transfers", &["audited: Plain", "audited: Script"]),
+    ("script round", &["supplied with a key", "cancelled"]),
     (
         "lock",
         &["taken", "refused", "released", "kept from another token", "held across a conversion"],
     ),
-    ("small transaction", &["committed", "in conflict"]),
+    ("small transaction", &["committed"]),
     ("large transaction", &["committed", "applied over several entries", "abandoned", "audited"]),
     ("conversion", &["to single", "to spread", "turned back", "resumed", "unknown to a front"]),
     ("split", &["in single"]),

@@ -4,10 +4,11 @@ use super::slow_readers::Backpressure;
 use crate::checkers::outbox::Outgoing;
 use crate::layout::EngineId;
 use engine::budget::node::{Footprint, Measurement};
-use engine::effects::{EngineUpdate, FileCheck, PieceRead, SnapshotRead};
+use engine::effects::{EngineUpdate, FileCheck, PieceRead, RoundId, SnapshotRead};
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
 use engine::time::{Duration, Time};
+use keyspace::job::Effects;
 use wire::auth::Credential;
 
 /// A scheduled event.
@@ -40,6 +41,8 @@ pub(super) enum Event {
     SlowReaders { kind: Backpressure, lasts: Duration },
     /// An engine learns that its output has room again.
     ReadersResume { to: EngineId, incarnation: u64, input: Box<Incoming> },
+    /// A message from a Lua thread arrives.
+    Script { to: EngineId, incarnation: u64, input: Box<Incoming> },
     /// A node loses its power.
     Crash { node: u32 },
     /// A node starts.
@@ -123,4 +126,6 @@ pub(super) enum Incoming {
     SnapshotRead(GroupId, Vec<u8>),
     Checked(Box<FileCheck>, bool),
     PieceRead(Box<PieceRead>, Option<Vec<u8>>),
+    ScriptAsks(RoundId, Box<[u8]>),
+    ScriptsEnded(RoundId, Vec<Effects>),
 }

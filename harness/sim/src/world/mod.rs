@@ -155,6 +155,7 @@ struct World {
     fuzzer: Fuzzer,
     misdirected: Misdirected,
     stages: Staging,
+    lua: actors::scripts::LuaThreads,
 
     paging: pages::Paging,
     growth: splits::Growth,
@@ -261,6 +262,7 @@ impl World {
             fuzzer: Fuzzer::new(&options),
             misdirected: Misdirected::new(options.seed),
             stages: Staging::default(),
+            lua: actors::scripts::LuaThreads::new(options.seed),
             paging: pages::Paging::new(&options, layout),
             growth: splits::Growth::new(&options),
             outages: outages::Outages::new(options.seed),

@@ -22,7 +22,7 @@ use crate::event_log;
 use crate::layout::{CLUSTER, EngineId, INITIAL_MEMBERS};
 use crate::{Failure, Feature};
 use engine::effects::{Effects, EngineUpdate, Note};
-use engine::engine::{Engine, EngineConfig, InitialMember, Input, OpenError};
+use engine::engine::{Engine, EngineConfig, InitialMember, Input, OpenError, ScriptEvent};
 use engine::ids::{GroupId, Incarnation, NodeId, Position};
 use engine::machine::meta::Meta;
 use engine::raft::ReadMode;
@@ -305,6 +305,7 @@ impl World {
         if std::mem::take(&mut effects.wants_footprint) && self.host.is_some() {
             self.deliver(at, Incoming::Footprint(Box::new(self.footprint(at.node))));
         }
+        effects.scripts.drain(..).for_each(|order| self.on_script_order(at, order));
         effects.audit.clear();
         if effects.report.take().is_some() {
             self.deliver(at, Incoming::Report);
@@ -666,6 +667,10 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
         Incoming::SnapshotRead(group, ref piece) => Input::SnapshotRead { group, piece },
         Incoming::PieceRead(ref read, ref bytes) => {
             Input::PieceRead { read, bytes: bytes.as_deref() }
+        }
+        Incoming::ScriptAsks(round, ref key) => Input::Script(round, ScriptEvent::Asks(key)),
+        Incoming::ScriptsEnded(round, ref effects) => {
+            Input::Script(round, ScriptEvent::Ended(effects))
         }
         _ => unreachable!("`turn` handles the other inputs"),
     }

@@ -100,7 +100,8 @@ impl World {
             Event::Stall { engine_id, until } => self.slot_mut(engine_id).paused_until = until,
             Event::Relink { engine, nodes } => self.relink(engine, nodes),
             Event::SlowReaders { kind, lasts } => self.stop_reading(kind, lasts),
-            Event::ReadersResume { to, incarnation, input } => self.arrive(to, incarnation, *input),
+            Event::ReadersResume { to, incarnation, input }
+            | Event::Script { to, incarnation, input } => self.arrive(to, incarnation, *input),
             Event::Crash { node } => self.crash(node),
             Event::Start { node } => self.start(node)?,
             Event::Cut { blocked, buffers } => self.set_links(blocked, buffers),

@@ -42,6 +42,7 @@ impl Event {
             Event::Relink { engine, .. } => (23, *engine, 0),
             Event::SlowReaders { kind, .. } => (31, *kind as u32, 0),
             Event::ReadersResume { to, .. } => (32, number_of(*to), 0),
+            Event::Script { to, .. } => (37, number_of(*to), 0),
             Event::Crash { node } => (6, *node, 0),
             Event::Start { node } => (7, *node, 0),
             Event::Cut { blocked, .. } => (8, 0, size(blocked.len())),

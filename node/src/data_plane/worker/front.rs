@@ -3,17 +3,17 @@
 //!
 //! A front adopts sockets that another thread has opened. It reaches its own thread's engines
 //! through local connections, which pass the same frames as a socket would, so the engines apply
-//! their usual checks.
+//! their usual checks. It also passes the engines' scripts to the threads that run Lua.
 
 use super::hosted::Hosted;
 use super::{EngineFailure, Worker};
 use crate::io::ring::{Completion, Ring};
 use crate::net::{Net, Role, Socket};
-use engine::engine::Input;
+use engine::effects::{RoundId, ScriptOrder};
+use engine::engine::{Input, ScriptEvent};
 use engine::ids::{ConnId, SessionId};
 use engine::time::Time;
 use std::io;
-use std::task::Poll;
 use wire::auth::Credential;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
@@ -22,9 +22,11 @@ use wire::limits::FRAME_BYTES_MAX;
 pub trait Front {
     /// Handles bytes from a stream, or whole frames from a local connection.
     fn on_input(&mut self, now: Time, conn: ConnId, bytes: &[u8]);
-    /// Handles the end of a connection's input. The front must close the connection or give it
-    /// back, unless it is closed.
+    /// Handles the end of a connection's input. The front must close the connection, unless it is
+    /// closed.
     fn on_ended(&mut self, now: Time, conn: ConnId);
+    /// Handles the progress of a stream's output.
+    fn on_sent(&mut self, now: Time, conn: ConnId);
     /// Runs before the engines end their turn. Requests that it sends now are part of that turn.
     fn before_engines(&mut self, io: &mut FrontIo<'_>);
     /// Runs after the engines' replies have arrived, and before the thread sends.
@@ -125,17 +127,31 @@ impl FrontIo<'_> {
         }
     }
 
-    /// Pauses a stream, and returns its socket once its output is sent. The socket is `None` if the
-    /// stream was closed.
-    pub fn give_back(&mut self, conn: ConnId) -> Poll<Option<Socket>> {
-        if !self.net.is_open(conn) {
-            return Poll::Ready(None);
-        }
+    /// True unless the connection has been closed.
+    #[inline]
+    pub fn is_open(&self, conn: ConnId) -> bool {
+        self.net.is_open(conn)
+    }
 
-        self.set_paused(conn, true);
-        match self.net.give_back(self.now, conn.index) {
-            Some(socket) => Poll::Ready(Some(socket)),
-            None => Poll::Pending,
+    /// Returns the next orders of an engine that has some, with that engine's position on the
+    /// thread.
+    #[inline]
+    pub fn next_script_orders(&mut self) -> Option<(usize, Vec<ScriptOrder>)> {
+        let at = self.engines.iter().position(|it| !it.effects.scripts.is_empty())?;
+        Some((at, std::mem::take(&mut self.engines[at].effects.scripts)))
+    }
+
+    /// Passes a message from a round of scripts to the engine at this position.
+    pub fn on_script_event(&mut self, engine_index: usize, round: RoundId, event: ScriptEvent<'_>) {
+        self.engines[engine_index].on(self.now, Input::Script(round, event));
+    }
+
+    /// Closes a stream, and discards its input for a short time. Closing a socket with unread bytes
+    /// sends a TCP reset, which could make the client lose the last reply.
+    pub fn close_gracefully(&mut self, conn: ConnId) {
+        if self.net.is_open(conn) {
+            self.set_paused(conn, false);
+            self.net.close_gracefully(self.now, conn.index);
         }
     }
 

@@ -677,11 +677,16 @@ impl Worker {
     /// Notifies the engine when a client's output buffer, which was full, has room again after a
     /// send.
     pub(super) fn report_drained(&mut self, now: Time, index: u32) {
-        let Role::Client { engine_index } = self.net.role(index) else { return };
-        let has_drained = self.net.has_room(index);
-        if has_drained {
-            let conn = self.net.id(index);
-            self.engines[engine_index].on(now, Input::Drained { conn });
+        let conn = self.net.id(index);
+        match (self.net.role(index), &mut self.front) {
+            (Role::Client { engine_index }, _) => {
+                let has_drained = self.net.has_room(index);
+                if has_drained {
+                    self.engines[engine_index].on(now, Input::Drained { conn });
+                }
+            }
+            (Role::Stream, Some(front)) => front.on_sent(now, conn),
+            _ => {}
         }
     }
 }

@@ -1,39 +1,25 @@
-//! Simple scripts: a closed subset of Lua that runs without a sandbox, on the caller's thread. It
-//! covers the scripts of most locks and rate limiters.
+//! Simple scripts: a closed subset of Lua, from which shortcuts are derived. It covers the scripts
+//! of most locks and rate limiters.
 //!
 //! | construct | supported |
 //! |---|---|
-//! | statements | `local` and assignment with one name, `if`, a command, `return` with a value or a flat list |
+//! | statements | `local` and assignment with one name, `if`, a command, `return` with a value |
 //! | values | `nil`, booleans, integers, strings without escapes, `KEYS[n]`, `ARGV[n]`, local variables |
 //! | operators | `or`, `and`, `not`, comparisons, `+`, `-`, `*` |
 //! | functions | `tonumber`, `redis.call`, `redis.pcall` |
-//!
-//! # Invariants
-//!
-//! - A run either sends the same commands and gives the same reply as Lua, or it *declines*. It
-//!   declines at every error, so all error replies come from Lua.
-//! - A run is short: there are no loops, and both the script and its strings have size limits.
 
-mod evaluate;
 mod parse;
 mod shortcut;
 mod tokens;
+mod value;
 
 use bytes::Bytes;
 
 /// A parsed simple script.
 #[derive(Debug)]
-pub struct Program {
+pub(crate) struct Program {
     body: Vec<Statement>,
     variables: usize,
-    tokens: usize,
-}
-
-impl Program {
-    /// An estimate of the program's memory, in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        self.tokens * size_of::<Statement>()
-    }
 }
 
 #[derive(Debug)]
@@ -42,7 +28,6 @@ enum Statement {
     Evaluate(Expression),
     If(Expression, Vec<Statement>, Vec<Statement>),
     Return(Expression),
-    ReturnList(Vec<Expression>),
 }
 
 #[derive(Debug)]
@@ -89,8 +74,6 @@ enum Value {
     /// A whole number that Lua's 64-bit floats represent exactly.
     Integer(i64),
     Text(Bytes),
-    /// A status reply, which is a table in Lua.
-    Status(Bytes),
 }
 
 impl Value {

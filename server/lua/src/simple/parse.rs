@@ -18,7 +18,7 @@ impl Program {
         let tokens = tokens::split(source)?;
         let mut parser = Parser { source, rest: &tokens, scope: Vec::new(), variables: 0 };
         let body = parser.block().filter(|_| parser.rest.is_empty())?;
-        Some(Program { body, variables: parser.variables, tokens: tokens.len() })
+        Some(Program { body, variables: parser.variables })
     }
 }
 
@@ -34,7 +34,7 @@ impl<'a> Parser<'a> {
     fn block(&mut self) -> Option<Vec<Statement>> {
         let (outer, mut block) = (self.scope.len(), Vec::new());
         while !self.is_at_end_of_block() {
-            if matches!(block.last(), Some(Statement::Return(_) | Statement::ReturnList(_))) {
+            if matches!(block.last(), Some(Statement::Return(_))) {
                 return None;
             }
             block.push(self.statement()?);
@@ -48,7 +48,6 @@ impl<'a> Parser<'a> {
         Some(match self.next()? {
             b"if" => self.branches()?,
             b"redis" | b"server" => Statement::Evaluate(self.command()?),
-            b"return" if self.accept("{") => Statement::ReturnList(self.list("}")?),
             b"return" if self.is_at_end_of_block() => {
                 Statement::Return(Expression::Constant(Value::Nil))
             }

@@ -113,7 +113,6 @@ impl Run<'_> {
                         _ => None,
                     };
                 }
-                Statement::ReturnList(_) => return None,
             }
         }
         Some(Continue(()))

@@ -5,7 +5,6 @@ mod libraries;
 mod limits;
 mod redis;
 mod shortcuts;
-mod simple;
 
 use std::time::Duration;
 

@@ -1,11 +1,15 @@
 //! Differential tests of shortcuts against Lua, on one key.
 
-use resp::{Command, Context, Overlay, ScriptHost, Shortcut, Spec, Stored};
-use wire::cache::ops::{Entry, IfValue, Keyed, NO_EXPIRY};
+use keyspace::job::{Job, Request};
+use keyspace::{MILLISECOND, Stored};
+use resp::script::{self, Call, Interpreter, Purpose, ScriptHost};
+use resp::{Command, Context, Plan, Shortcut, Spec, decoded};
+use wire::auth::{PrincipalId, Rights};
+use wire::bytes::Reader;
 use wire::cache::redis::KeyLayout;
+use wire::cache::steps::{Action, NEVER};
 use wire::random::Random;
 
-use super::simple::{generate, pick};
 use super::*;
 
 const CONTEXT: Context =
@@ -60,70 +64,133 @@ const GRAMMAR: [(&str, &str); 9] = [
     ("A", "ARGV [ 1 ]|ARGV [ 2 ]"),
 ];
 
-/// A key's value and TTL.
+/// Text that is inserted between tokens, to reach the edges of the subset and of Lua's syntax.
+const NOISE: &str = "\n|\r|\x0c|\0|--|--x\n|--x\r|--[[\n|]]|;|,|(|)|.|..|=|[|'|\\|e1|x| end | return | local KEYS | local do ";
+
+/// A key's value and deadline.
 type State = Option<(Bytes, u64)>;
 
-impl Host for ScriptHost<'_> {
+/// Runs one script, and keeps its outcome.
+struct Lua<'a> {
+    sandbox: &'a mut Sandbox,
+    script: &'a Script,
+    outcome: Option<Outcome>,
+}
+
+impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, command: &[Bytes]) -> Reply {
         ScriptHost::call(self, command)
     }
 }
 
-fn entry_of(state: &State) -> (Entry<'_>, &[u8]) {
-    state.as_ref().map_or((Entry::stored(0, 0), &[]), |(value, left_ms)| {
-        (Entry::stored(value.len(), *left_ms), value)
-    })
+impl Interpreter for Lua<'_> {
+    fn learn(&mut self, _: &[u8]) {}
+
+    fn run(
+        &mut self,
+        call: &Call<'_>,
+        host: &mut ScriptHost<'_, '_>,
+    ) -> Option<Result<Reply, Reply>> {
+        self.outcome =
+            Some(self.sandbox.run(self.script, &call.keys, &call.args, Protocol::Resp2, host));
+        Some(Ok(Reply::OK))
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn unix_us(&self) -> i64 {
+        CONTEXT.now_us
+    }
+
+    fn on_denied(&mut self, _: &str) {}
 }
 
-fn state_of(entry: &Entry<'_>, stored: &[u8]) -> State {
-    entry.exists().then(|| ([&stored[..entry.kept], &entry.tail].concat().into(), entry.left_ms))
+fn pick<T>(random: &mut Random, choices: impl IntoIterator<Item = T>) -> T {
+    let mut choices = Vec::from_iter(choices);
+    choices.swap_remove(random.below(choices.len() as u64) as usize)
 }
 
-fn by_lua(
-    sandbox: &mut Sandbox,
-    script: &Script,
-    args: &[Bytes],
-    state: &State,
-) -> (Outcome, State) {
-    let words = [&["EVAL".into(), "".into(), "1".into(), "key".into()], args].concat();
-    let Ok(Command::Data(data)) = Spec::of(&words).unwrap().parse(&words, CONTEXT) else {
-        panic!("it has a key")
-    };
-    let [resp::Part::Script(eval)] = &data.parts[..] else { panic!("it is a script") };
-    let stored = state.clone().map_or_else(Stored::default, |(value, left_ms)| Stored {
-        version: 1,
-        left_ms,
-        value,
-    });
-    let mut overlay = Overlay::from_iter([(eval.stored_keys[0].name().clone(), stored)]);
-    let mut host = ScriptHost {
-        eval,
-        context: CONTEXT,
-        is_read_only: false,
-        overlay: &mut overlay,
-        permit: &|_| Ok(()),
-    };
-    let outcome = sandbox.run(script, &eval.keys, args, Protocol::Resp2, &mut host);
-    let (mut entry, stored) = entry_of(state);
-    overlay.commit(0).into_iter().for_each(|(_, op)| _ = entry.apply(stored, op).unwrap());
-    (outcome, state_of(&entry, stored))
-}
-
-fn by_shortcut(shortcut: &Shortcut, args: &[Bytes], state: &State) -> Option<(Outcome, State)> {
-    let (plan, mut ops, mut conditions) = (shortcut.plan(args)?, Vec::new(), Vec::new());
-    plan.write(b"key", 0, &mut ops, &mut conditions);
-    let conditions = IfValue::read_all(&conditions, shortcut.operations()).unwrap();
-    let ((mut entry, stored), mut ops, mut outcome) =
-        (entry_of(state), (0..).zip(Keyed::each(&ops).flatten()), Ok(0));
-    let reply = shortcut.reply(plan.limit, || {
-        let (at, Keyed { op, .. }) = ops.next().unwrap();
-        outcome = match conditions.iter().find(|it| it.index == at) {
-            Some(condition) => entry.apply_if(stored, op, *condition, outcome),
-            None => entry.apply(stored, op),
+fn generate(
+    grammar: &[(&str, &str)],
+    random: &mut Random,
+    symbol: &str,
+    depth: u32,
+    out: &mut String,
+) {
+    let Some((_, productions)) = grammar.iter().find(|(name, _)| *name == symbol) else {
+        let separator = match random.below(100) {
+            0 => pick(random, NOISE.split('|')),
+            1 | 2 => "",
+            _ => " ",
         };
-        outcome
-    });
-    Some((Outcome::Finished(reply), state_of(&entry, stored)))
+        return out.extend([symbol, separator]);
+    };
+    let choices = if depth == 0 && "BS".contains(symbol) { 1 } else { usize::MAX };
+    for symbol in pick(random, productions.split('|').take(choices)).split(' ') {
+        generate(grammar, random, symbol, depth.saturating_sub(1), out);
+    }
+}
+
+/// Runs a plan's steps on the key. Returns their results, and the key's new state.
+fn run_plan(lua: &mut Lua<'_>, mut plan: Plan, state: &State) -> (Vec<u8>, State) {
+    let request =
+        Request { session: [0; 16], sequence: 0, steps: plan.take_encoded(), sources: Vec::new() };
+    let job = Job {
+        principal: PrincipalId::ANONYMOUS,
+        rights: Rights::anonymous(),
+        now: 0,
+        mark: 1,
+        keys: Vec::new(),
+        requests: vec![request],
+    };
+    let stored =
+        state.clone().map(|(value, deadline)| Stored { version: 1, deadline, value: value.into() });
+    let effects = script::run(job, Purpose::Staging, lua, &mut |_| Some(stored.clone())).unwrap();
+
+    let (mut results, mut state) = (Vec::new(), state.clone());
+    for step in decoded(&effects[0].steps) {
+        match step.action {
+            Action::Answer(_, encoded) => results = encoded.to_vec(),
+            Action::Store(value, deadline) => {
+                state = value.map(|it| (Bytes::copy_from_slice(it), deadline))
+            }
+            Action::Remove => state = None,
+            _ => {}
+        }
+    }
+    (results, state)
+}
+
+fn new_plan() -> Plan {
+    let mut plan = Plan::default();
+    plan.reset(CONTEXT);
+    plan
+}
+
+fn by_lua(lua: &mut Lua<'_>, args: &[&[u8]], state: &State) -> (Outcome, State) {
+    let words = [&[&b"EVAL"[..], b"", b"1", b"key"], args].concat();
+    let mut plan = new_plan();
+    let Ok(Command::Eval(eval)) = Spec::of(&words).unwrap().parse(&words, &mut plan) else {
+        panic!("it is a script")
+    };
+    eval.plan(&words, lua.script.digest(), Protocol::Resp2, &mut plan).unwrap();
+
+    let (_, state) = run_plan(lua, plan, state);
+    (lua.outcome.take().unwrap(), state)
+}
+
+fn by_shortcut(
+    lua: &mut Lua<'_>,
+    shortcut: &Shortcut,
+    args: &[&[u8]],
+    state: &State,
+) -> Option<(Outcome, State)> {
+    let mut plan = new_plan();
+    let limit = shortcut.plan(b"key", args, &mut plan)?;
+    let (results, state) = run_plan(lua, plan, state);
+    Some((Outcome::Finished(shortcut.reply(limit, &mut Reader::new(&results))), state))
 }
 
 /// Runs a script both ways on random inputs, and compares the replies and the key. Returns the
@@ -131,18 +198,15 @@ fn by_shortcut(shortcut: &Shortcut, args: &[Bytes], state: &State) -> Option<(Ou
 fn compare(sandbox: &mut Sandbox, source: &str, inputs: usize, random: &mut Random) -> usize {
     let script = script(source);
     let Some(shortcut) = script.shortcut() else { return 0 };
+    let lua = &mut Lua { sandbox, script: &script, outcome: None };
     let mut compare = || {
         let args = Vec::from_iter(
-            (0..pick(random, [0, 1, 2, 2, 2, 3])).map(|_| pick(random, TEXTS).into()),
+            (0..pick(random, [0, 1, 2, 2, 2, 3])).map(|_| pick(random, TEXTS).as_bytes()),
         );
         let state = (random.below(4) > 0)
-            .then(|| (pick(random, TEXTS).into(), pick(random, [NO_EXPIRY, 700])));
-        let found = by_shortcut(shortcut, &args, &state)?;
-        assert_eq!(
-            found,
-            by_lua(sandbox, &script, &args, &state),
-            "{source:?} with {args:?} on {state:?}"
-        );
+            .then(|| (pick(random, TEXTS).into(), pick(random, [NEVER, 700 * MILLISECOND])));
+        let found = by_shortcut(lua, shortcut, &args, &state)?;
+        assert_eq!(found, by_lua(lua, &args, &state), "{source:?} with {args:?} on {state:?}");
         Some(())
     };
     (0..inputs).filter_map(|_| compare()).count()

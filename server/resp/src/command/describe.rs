@@ -1,11 +1,10 @@
 //! `COMMAND`, which describes the table of commands to libraries and tools.
 
 use super::table::COMMANDS;
-use super::{Command, Context, Flag, Parsed, Spec, is};
-use crate::{Pattern, Reply, errors};
-use bytes::Bytes;
+use super::{Args, Command, Flag, Parsed, Spec, is, owned};
+use crate::{Pattern, Plan, Reply, errors};
 
-pub(super) fn command(args: &[Bytes], cx: Context) -> Parsed {
+pub(super) fn command(args: Args<'_>, plan: &mut Plan) -> Parsed {
     let name = args.first().map_or(b"info".to_vec(), |it| it.to_ascii_lowercase());
     let names = |keep: &dyn Fn(&Spec) -> bool| {
         Reply::Array(COMMANDS.iter().filter(|it| keep(it)).map(|it| Reply::bulk(it.name)).collect())
@@ -27,9 +26,9 @@ pub(super) fn command(args: &[Bytes], cx: Context) -> Parsed {
                 _ => false,
             })
         }
-        (b"getkeys", frame @ [_, ..]) => keys(frame, cx)?,
+        (b"getkeys", frame @ [_, ..]) => keys(frame, plan)?,
         (b"info" | b"count" | b"list" | b"getkeys", _) => return Err(errors::SYNTAX),
-        _ => return Err(errors::subcommand("command", &args[0])),
+        _ => return Err(errors::subcommand("command", args[0])),
     }))
 }
 
@@ -62,20 +61,27 @@ fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
     known.into_iter().filter(|(flag, _)| spec.has(*flag)).map(|(_, name)| name)
 }
 
-fn keys(frame: &[Bytes], cx: Context) -> Result<Reply, Reply> {
-    let spec = Spec::find(&frame[0]).ok_or(Reply::error("ERR Invalid command specified"))?;
+fn keys(frame: Args<'_>, plan: &Plan) -> Result<Reply, Reply> {
+    let spec = Spec::find(frame[0]).ok_or(Reply::error("ERR Invalid command specified"))?;
     if !spec.takes(frame.len()) {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
+
     // Do not parse `frame` if it is itself a `COMMAND`, which has no keys anyway. Otherwise the
     // input `COMMAND GETKEYS COMMAND GETKEYS ...` would recurse once per repetition.
-    let keys = match Some(spec).filter(|it| it.name != "command").map(|it| it.parse(frame, cx)) {
-        Some(Ok(Command::Data(data))) => {
-            data.parts.iter().flat_map(|it| it.keys()).cloned().collect()
+    let mut scratch = Plan::default();
+    scratch.reset(plan.context);
+    let parsed = (spec.name != "command").then(|| spec.parse(frame, &mut scratch)).transpose()?;
+
+    let keys = match (parsed, spec.key_positions()) {
+        (Some(Command::Eval(eval)), _) => eval.keys_and_args(frame).0.to_vec(),
+        (_, Some((first, last, step))) => {
+            let last = usize::try_from(last).unwrap_or(frame.len() - 1);
+            frame[first..=last].iter().step_by(step).copied().collect()
         }
-        Some(Ok(Command::Watch(keys))) => keys,
-        Some(Err(error)) => return Err(error),
+        // `MEMORY USAGE` has its key after its subcommand.
+        (Some(Command::Data(_)), None) => vec![frame[2]],
         _ => return Err(Reply::error("ERR The command has no key arguments")),
     };
-    Ok(Reply::Array(keys.iter().map(|key| Reply::Bulk(key.original(cx.prefix()))).collect()))
+    Ok(Reply::Array(owned(&keys).into_iter().map(Reply::Bulk).collect()))
 }

@@ -1,11 +1,10 @@
 //! The commands on keys of any type: expiry, deletion, renaming and listing.
 
-use super::strings::{each, one, op, read};
-use super::{Command, Context, Keyspace, Parsed, integer, is};
-use crate::data::{Read, Shape};
-use crate::{Combine, Part, Pattern, Reply, errors};
-use bytes::Bytes;
-use wire::cache::ops::{Op, TtlWhen};
+use super::strings::{number, one};
+use super::{Args, Command, Context, Keyspace, Parsed, integer, is};
+use crate::{Form, Pattern, Plan, Reply, errors};
+use wire::cache::ops::{TtlWhen, When};
+use wire::cache::steps::Action;
 use wire::limits::APPLY_TTL_MS_MAX;
 
 /// The unit of a time argument, and whether the argument is a Unix timestamp or relative to now.
@@ -53,7 +52,7 @@ fn invalid_time(command: &str) -> Reply {
     Reply::error(format!("ERR invalid expire time in '{command}' command"))
 }
 
-pub(super) fn expire(args: &[Bytes], cx: Context, unit: Unit, name: &str) -> Parsed {
+pub(super) fn expire(args: Args<'_>, plan: &mut Plan, unit: Unit, name: &str) -> Parsed {
     const OPTIONS: [(&str, u8); 4] = [
         ("nx", TtlWhen::UNSET),
         ("xx", TtlWhen::ALWAYS.0 & !TtlWhen::UNSET),
@@ -72,44 +71,44 @@ pub(super) fn expire(args: &[Bytes], cx: Context, unit: Unit, name: &str) -> Par
         [true, xx, gt, lt] if xx || gt || lt => "NX and XX, GT or LT",
         [_, _, true, true] => "GT and LT",
         _ => {
-            let ttl_ms = unit.ttl_ms(integer(&args[1])?, cx, name)?;
-            return op(cx, &args[0], Op::Expire(ttl_ms, TtlWhen(cases)));
+            let ttl_ms = unit.ttl_ms(integer(args[1])?, plan.context, name)?;
+            return number(plan, args[0], Action::Expire(ttl_ms, TtlWhen(cases)));
         }
     };
     Err(Reply::error(format!("ERR {conflict} options at the same time are not compatible")))
 }
 
-pub(super) fn ttl(args: &[Bytes], cx: Context, unit: Unit) -> Parsed {
-    let from_ms = if unit.is_absolute { cx.now_ms() } else { 0 };
-    read(cx, args, Read::Ttl(Shape::Time { from_ms, unit_ms: unit.ms }), Combine::Last)
+#[inline]
+pub(super) fn ttl(args: Args<'_>, plan: &mut Plan, unit: Unit) -> Parsed {
+    let from_ms = if unit.is_absolute { plan.context.now_ms() } else { 0 };
+    one(plan, args[0], Action::Ttl, Form::Time { from_ms, unit_ms: unit.ms as u16 })
 }
 
-pub(super) fn delete(args: &[Bytes], cx: Context) -> Parsed {
-    each(args, Combine::Sum, |key| Ok(Part::Op(cx.key(key)?, Op::Delete, Shape::Integer)))
+pub(super) fn rename(args: Args<'_>, plan: &mut Plan, when: When) -> Parsed {
+    let target = plan.context.key(args[1])?;
+    let form = if when == When::Always { Form::Ok } else { Form::Integer };
+    one(plan, args[0], Action::Rename(target.stored(), when), form)
 }
 
-pub(super) fn rename(args: &[Bytes], cx: Context, if_absent: bool) -> Parsed {
-    one(Part::Rename([cx.key(&args[0])?, cx.key(&args[1])?], if_absent))
+pub(super) fn memory(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let key = match &args[1..] {
+        _ if !is(args[0], "usage") => return Err(errors::subcommand("memory", args[0])),
+        [] => return Err(errors::arity("memory|usage")),
+        [key] => key,
+        [key, option, count] if is(option, "samples") => integer(count).map(|_| key)?,
+        _ => return Err(errors::SYNTAX),
+    };
+
+    let stored = plan.context.key(key)?;
+    one(plan, key, Action::Length, Form::Size((stored.len() + stored.header().len()) as u16))
 }
 
-pub(super) fn memory(args: &[Bytes], cx: Context) -> Parsed {
-    match &args[1..] {
-        _ if !is(&args[0], "usage") => Err(errors::subcommand("memory", &args[0])),
-        [] => Err(errors::arity("memory|usage")),
-        [_] => read(cx, &args[1..], Read::Size, Combine::Last),
-        [_, option, count] if is(option, "samples") => {
-            integer(count).and_then(|_| read(cx, &args[1..2], Read::Size, Combine::Last))
-        }
-        _ => Err(errors::SYNTAX),
-    }
+pub(super) fn keys(args: Args<'_>, _: &mut Plan) -> Parsed {
+    Ok(Command::Keyspace(Keyspace::Keys(Pattern::new(args[0])?)))
 }
 
-pub(super) fn keys(args: &[Bytes], _: Context) -> Parsed {
-    Ok(Command::Keyspace(Keyspace::Keys(Pattern::new(&args[0])?)))
-}
-
-pub(super) fn scan(args: &[Bytes], _: Context) -> Parsed {
-    let cursor = std::str::from_utf8(&args[0]).ok().and_then(|it| it.parse().ok());
+pub(super) fn scan(args: Args<'_>, _: &mut Plan) -> Parsed {
+    let cursor = std::str::from_utf8(args[0]).ok().and_then(|it| it.parse().ok());
     let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
     let (options, []) = args[1..].as_chunks() else { return Err(errors::SYNTAX) };
     let (mut pattern, mut count, mut wants_strings) = (Pattern::any(), 10, true);

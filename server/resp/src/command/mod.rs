@@ -3,21 +3,29 @@
 mod control;
 mod describe;
 mod keys;
+mod scripts;
 mod strings;
 mod table;
 
-pub use table::{Flag, Spec};
+pub use scripts::Eval;
+pub use table::{COMMANDS, Flag, Spec};
 
-use crate::{Data, Key, Pattern, Protocol, Reply, errors};
+use crate::{Key, Pattern, Protocol, Reply, Shape, errors};
 use bytes::Bytes;
 use wire::cache::ops;
 use wire::cache::redis::KeyLayout;
+use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+
+/// Words of a command, which borrow from the client's input.
+pub type Args<'a> = &'a [&'a [u8]];
 
 /// A command with valid arguments.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Command {
-    /// A command on keys, or a script.
-    Data(Data),
+    /// A command on keys, whose steps have been added to the plan.
+    Data(Shape),
+    /// A call of a script. Its steps are added once the script has been found.
+    Eval(Eval),
     /// A command whose reply is already determined by parsing, such as `ECHO`.
     Reply(Reply),
     /// A health check, with the reply of a healthy node.
@@ -50,6 +58,10 @@ pub enum Command {
     Quit,
     /// `CLIENT`, with its subcommand and arguments.
     Client(Vec<Bytes>),
+    /// `CLIENT REPLY`.
+    Replies(ReplyMode),
+    /// `SLOWLOG`, with its subcommand and arguments.
+    SlowLog(Vec<Bytes>),
     /// `CONFIG`, with its subcommand and arguments.
     Config(Vec<Bytes>),
     /// `INFO`, with the names of the requested sections.
@@ -82,6 +94,17 @@ pub enum ScriptCommand {
     Flush,
 }
 
+/// The argument of `CLIENT REPLY`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplyMode {
+    /// Every command is answered.
+    On,
+    /// No command is answered.
+    Off,
+    /// The next command is not answered.
+    Skip,
+}
+
 /// The arguments of `HELLO`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Hello {
@@ -94,7 +117,7 @@ pub struct Hello {
 }
 
 /// The connection state and the time that are needed to parse a command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Context {
     /// The selected database.
     pub database: u8,
@@ -114,18 +137,30 @@ impl Context {
         self.now_us / 1000
     }
 
-    #[inline]
     fn key(self, key: &[u8]) -> Result<Key, Reply> {
         Key::new(self.prefix(), key)
     }
 
-    fn keys<'a>(self, keys: impl IntoIterator<Item = &'a Bytes>) -> Result<Vec<Key>, Reply> {
-        keys.into_iter().map(|key| self.key(key)).collect()
+    /// Fails if a value leaves no room for its key's header. A command with several writes checks
+    /// that first, so that it does not store only some of them.
+    #[inline]
+    fn check_entry(self, key: &[u8], value: &[u8]) -> Result<(), Reply> {
+        let is_short = self.prefix().len() + key.len() <= NAME_BYTES_MAX;
+        if is_short || self.key(key)?.header().len() + value.len() <= VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        Err(errors::ENTRY_TOO_LARGE)
     }
 }
 
 type Parsed = Result<Command, Reply>;
 
+/// Copies words out of the client's input.
+fn owned(words: Args<'_>) -> Vec<Bytes> {
+    words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
+}
+
+#[inline]
 fn integer(text: &[u8]) -> Result<i64, Reply> {
     ops::parse_integer(text).ok_or(errors::NOT_INTEGER)
 }

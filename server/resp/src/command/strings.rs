@@ -1,89 +1,195 @@
 //! The commands on strings and counters.
 
 use super::keys::Unit;
-use super::{Command, Context, Parsed, integer, is};
-use crate::data::{Condition, Edit, Read, Shape};
-use crate::{Combine, Data, Part, Reply, errors};
-use bytes::Bytes;
-use wire::cache::ops::{Op, Ttl, TtlWhen, When};
+use super::{Args, Command, Parsed, integer, is};
+use crate::plan::Place;
+use crate::{Form, Plan, Reply, Shape, errors};
+use wire::cache::ops::{Ttl, TtlWhen, When};
+use wire::cache::steps::Action;
 
-pub(super) fn one(part: Part) -> Parsed {
-    Ok(Command::Data(Data::one(part)))
-}
-
-/// Builds a command with one part for each item. `combine` selects how the parts' results form the
-/// reply.
+/// Plans a command with one step.
 #[inline]
-pub(super) fn each<T>(
-    items: impl IntoIterator<Item = T>,
-    combine: Combine,
-    part: impl FnMut(T) -> Result<Part, Reply>,
-) -> Parsed {
-    // Use a loop, so that `parts` gets the exact capacity. Collecting into a `Result` ignores the
-    // iterator's length, and would allocate room for at least four parts.
-    let items = items.into_iter();
-    let mut parts = Vec::with_capacity(items.size_hint().0);
-    for part in items.map(part) {
-        parts.push(part?);
+pub(super) fn one(plan: &mut Plan, key: &[u8], action: Action<'_>, form: Form) -> Parsed {
+    plan.add(Place::First, key, action)?;
+    Ok(Command::Data(Shape::of_one(form)))
+}
+
+/// Plans a command with one step, whose result is its reply as an integer.
+#[inline]
+pub(super) fn number(plan: &mut Plan, key: &[u8], action: Action<'_>) -> Parsed {
+    one(plan, key, action, Form::Integer)
+}
+
+/// Plans the same step for each key.
+#[inline]
+pub(super) fn each(plan: &mut Plan, keys: Args<'_>, action: Action<'_>, form: Form) -> Parsed {
+    for key in keys {
+        plan.add(Place::First, key, action)?;
     }
-    Ok(Command::Data(Data { parts, combine }))
+    Ok(shaped(keys.len(), form))
 }
 
-pub(super) fn read(cx: Context, keys: &[Bytes], read: Read, combine: Combine) -> Parsed {
-    each(keys, combine, |key| Ok(Part::Read(cx.key(key)?, read)))
+/// Plans a write whose reply is the key's previous value.
+pub(super) fn exchange(plan: &mut Plan, key: &[u8], action: Action<'_>) -> Parsed {
+    plan.add(Place::First, key, Action::Get)?;
+    plan.add(Place::Next, key, action)?;
+    Ok(shaped(2, Form::Value))
 }
 
-/// Builds a command that applies `op` to a key, and replies with the result as an integer.
-pub(super) fn op(cx: Context, key: &[u8], op: Op<Bytes>) -> Parsed {
-    one(Part::write(cx.key(key)?, op, Shape::Integer)?)
+/// A put without a TTL.
+pub(super) fn put(value: &[u8], when: When) -> Action<'_> {
+    Action::Put(value, Ttl::None, when)
 }
 
-pub(super) fn edit(cx: Context, key: &[u8], edit: Edit) -> Parsed {
-    one(Part::Edit(cx.key(key)?, edit))
+pub(super) fn decrement(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let by = integer(args[1])?.checked_neg().ok_or(Reply::error("ERR decrement would overflow"))?;
+    number(plan, args[0], Action::Add(by))
 }
 
-/// Builds a command that applies `op` to a key, and replies with the key's previous value.
-pub(super) fn exchange(cx: Context, key: &[u8], op: Op<Bytes>) -> Parsed {
-    edit(cx, key, Edit::Apply(Condition::Always, op, None))
+pub(super) fn delete_if_equal(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    plan.add(Place::First, args[0], Action::Equals(args[1]))?;
+    plan.add(Place::IfTrue, args[0], Action::Delete)?;
+    Ok(shaped(2, Form::Integer))
 }
 
-pub(super) fn decrement(args: &[Bytes], cx: Context) -> Parsed {
-    let by = integer(&args[1])?.checked_neg();
-    op(cx, &args[0], Op::Add(by.ok_or(Reply::error("ERR decrement would overflow"))?))
+pub(super) fn get_range(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    one(plan, args[0], Action::Range(integer(args[1])?, integer(args[2])?), Form::Value)
 }
 
-pub(super) fn get_range(args: &[Bytes], cx: Context) -> Parsed {
-    read(cx, &args[..1], Read::Range(integer(&args[1])?, integer(&args[2])?), Combine::Last)
-}
-
-pub(super) fn set_range(args: &[Bytes], cx: Context) -> Parsed {
-    let offset = u64::try_from(integer(&args[1])?);
+pub(super) fn set_range(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let offset = u64::try_from(integer(args[1])?);
     let offset = offset.map_err(|_| Reply::error("ERR offset is out of range"))?;
-    edit(cx, &args[0], Edit::Overwrite(offset, args[2].clone()))
+    number(plan, args[0], Action::Overwrite(offset, args[2]))
 }
 
-fn pairs<'a>(args: &'a [Bytes], name: &str) -> Result<&'a [[Bytes; 2]], Reply> {
+pub(super) fn set_all(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let pairs = pairs(args, "mset")?;
+    for [key, value] in pairs {
+        plan.context.check_entry(key, value)?;
+        plan.add(Place::First, key, put(value, When::Always))?;
+    }
+    Ok(shaped(pairs.len(), Form::Ok))
+}
+
+pub(super) fn set_all_if_absent(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let pairs = pairs(args, "msetnx")?;
+    for (at, [key, _]) in pairs.iter().enumerate() {
+        plan.add(if at == 0 { Place::First } else { Place::IfTrue }, key, Action::IsAbsent)?;
+    }
+
+    for [key, value] in pairs {
+        plan.context.check_entry(key, value)?;
+        plan.add(Place::IfTrue, key, put(value, When::Always))?;
+    }
+    Ok(shaped(2 * pairs.len(), Form::Integer))
+}
+
+pub(super) fn set_with_ttl(args: Args<'_>, plan: &mut Plan, unit: Unit, name: &str) -> Parsed {
+    let ttl = Ttl::Ms(unit.positive_ttl_ms(args[1], plan.context, name)?);
+    one(plan, args[0], Action::Put(args[2], ttl, When::Always), Form::Ok)
+}
+
+#[inline]
+pub(super) fn set(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let [key, value, options @ ..] = args else { unreachable!("the arity was checked") };
+    let options = SetOptions::parse(options)?;
+    let ttl = match options.expiry {
+        Expiry::Unset => Ttl::None,
+        Expiry::Keyword => Ttl::Keep,
+        Expiry::Time(unit, time) => Ttl::Ms(unit.positive_ttl_ms(time, plan.context, "set")?),
+    };
+
+    let mut place = Place::First;
+    let mut results = 1;
+    if options.returns_old {
+        plan.add(place, key, Action::Get)?;
+        place = Place::Next;
+        results += 1;
+    }
+    if let Some(test) = options.test {
+        plan.add(place, key, test)?;
+        place = Place::IfTrue;
+        results += 1;
+    }
+
+    plan.add(place, key, Action::Put(value, ttl, options.when))?;
+    Ok(shaped(results, if options.returns_old { Form::Value } else { Form::OkIfSet }))
+}
+
+pub(super) fn get_and_expire(args: Args<'_>, plan: &mut Plan) -> Parsed {
+    let mut expiry = Expiry::Unset;
+    let mut rest = &args[1..];
+    while !rest.is_empty() {
+        rest = expiry.take(rest, "persist")?;
+    }
+
+    match expiry {
+        Expiry::Unset => one(plan, args[0], Action::Get, Form::Value),
+        Expiry::Keyword => exchange(plan, args[0], Action::Persist),
+        Expiry::Time(unit, time) => {
+            let ttl_ms = unit.positive_ttl_ms(time, plan.context, "getex")?;
+            exchange(plan, args[0], Action::Expire(ttl_ms, TtlWhen::ALWAYS))
+        }
+    }
+}
+
+#[inline]
+fn shaped(results: usize, form: Form) -> Command {
+    Command::Data(Shape { results: results as u32, form })
+}
+
+fn pairs<'a>(args: Args<'a>, name: &str) -> Result<&'a [[&'a [u8]; 2]], Reply> {
     match args.as_chunks() {
         (pairs, []) => Ok(pairs),
         _ => Err(errors::arity(name)),
     }
 }
 
-pub(super) fn set_all(args: &[Bytes], cx: Context) -> Parsed {
-    each(pairs(args, "mset")?, Combine::Last, |[key, value]| {
-        Part::write(cx.key(key)?, Op::Put(value.clone(), Ttl::None, When::Always), Shape::Ok)
-    })
+/// The options of `SET`.
+struct SetOptions<'a> {
+    when: When,
+    /// The test of `IFEQ` or `IFNE`.
+    test: Option<Action<'a>>,
+    returns_old: bool,
+    expiry: Expiry<'a>,
 }
 
-pub(super) fn set_all_if_absent(args: &[Bytes], cx: Context) -> Parsed {
-    let pairs = pairs(args, "msetnx")?.iter();
-    let keys = cx.keys(pairs.clone().map(|[key, _]| key))?;
-    one(Part::SetAllIfAbsent(keys, pairs.map(|[_, value]| value.clone()).collect()))
-}
+impl<'a> SetOptions<'a> {
+    #[inline]
+    fn parse(mut rest: Args<'a>) -> Result<SetOptions<'a>, Reply> {
+        let mut options = SetOptions {
+            when: When::Always,
+            test: None,
+            returns_old: false,
+            expiry: Expiry::Unset,
+        };
 
-pub(super) fn set_with_ttl(args: &[Bytes], cx: Context, unit: Unit, name: &str) -> Parsed {
-    let ttl = Ttl::Ms(unit.positive_ttl_ms(&args[1], cx, name)?);
-    one(Part::write(cx.key(&args[0])?, Op::Put(args[2].clone(), ttl, When::Always), Shape::Ok)?)
+        while let [option, after @ ..] = rest {
+            let has_no_test = options.test.is_none();
+            let is_test = is(option, "ifeq") || is(option, "ifne");
+            rest = match after {
+                _ if is(option, "get") => {
+                    options.returns_old = true;
+                    after
+                }
+                _ if is(option, "nx") && options.when != When::Present && has_no_test => {
+                    options.when = When::Absent;
+                    after
+                }
+                _ if is(option, "xx") && options.when != When::Absent && has_no_test => {
+                    options.when = When::Present;
+                    after
+                }
+                [value, after @ ..] if is_test && options.when == When::Always && has_no_test => {
+                    let test = if is(option, "ifeq") { Action::Equals } else { Action::Differs };
+                    options.test = Some(test(value));
+                    after
+                }
+                _ => options.expiry.take(rest, "keepttl")?,
+            };
+        }
+        Ok(options)
+    }
 }
 
 /// The expiry option of `SET` or `GETEX`.
@@ -99,10 +205,9 @@ impl<'a> Expiry<'a> {
     /// Parses the expiry option at the front of `rest` into `self`, and returns the arguments after
     /// it. `keyword` is the option that takes no time: `KEEPTTL` or `PERSIST`. Repeating an option
     /// is allowed, but two different expiry options are a syntax error.
-    fn take(&mut self, rest: &'a [Bytes], keyword: &str) -> Result<&'a [Bytes], Reply> {
-        let after;
-        (*self, after) = match (*self, Unit::of_option(&rest[0]), rest) {
-            (Expiry::Unset | Expiry::Keyword, None, _) if is(&rest[0], keyword) => {
+    fn take(&mut self, rest: Args<'a>, keyword: &str) -> Result<Args<'a>, Reply> {
+        let (expiry, after) = match (*self, Unit::of_option(rest[0]), rest) {
+            (Expiry::Unset | Expiry::Keyword, None, _) if is(rest[0], keyword) => {
                 (Expiry::Keyword, &rest[1..])
             }
             (Expiry::Unset, Some(unit), [_, time, after @ ..]) => (Expiry::Time(unit, time), after),
@@ -111,63 +216,8 @@ impl<'a> Expiry<'a> {
             }
             _ => return Err(errors::SYNTAX),
         };
+
+        *self = expiry;
         Ok(after)
-    }
-}
-
-pub(super) fn set(args: &[Bytes], cx: Context) -> Parsed {
-    let (mut when, mut condition, mut returns_old) = (When::Always, Condition::Always, false);
-    let (mut expiry, mut rest) = (Expiry::Unset, &args[2..]);
-    while let [option, after @ ..] = rest {
-        let is_unconditional = condition == Condition::Always;
-        rest = match after {
-            _ if is(option, "get") => {
-                returns_old = true;
-                after
-            }
-            _ if is(option, "nx") && when != When::Present && is_unconditional => {
-                when = When::Absent;
-                after
-            }
-            _ if is(option, "xx") && when != When::Absent && is_unconditional => {
-                when = When::Present;
-                after
-            }
-            [value, after @ ..]
-                if (is(option, "ifeq") || is(option, "ifne"))
-                    && when == When::Always
-                    && is_unconditional =>
-            {
-                let make = if is(option, "ifeq") { Condition::Equal } else { Condition::Unequal };
-                condition = make(value.clone());
-                after
-            }
-            _ => expiry.take(rest, "keepttl")?,
-        };
-    }
-    let ttl = match expiry {
-        Expiry::Unset => Ttl::None,
-        Expiry::Keyword => Ttl::Keep,
-        Expiry::Time(unit, time) => Ttl::Ms(unit.positive_ttl_ms(time, cx, "set")?),
-    };
-    let put = Op::Put(args[1].clone(), ttl, when);
-    if condition == Condition::Always && !returns_old {
-        return one(Part::write(cx.key(&args[0])?, put, Shape::Ok)?);
-    }
-    edit(cx, &args[0], Edit::Apply(condition, put, (!returns_old).then_some(Shape::Ok)))
-}
-
-pub(super) fn get_and_expire(args: &[Bytes], cx: Context) -> Parsed {
-    let (mut expiry, mut rest) = (Expiry::Unset, &args[1..]);
-    while !rest.is_empty() {
-        rest = expiry.take(rest, "persist")?;
-    }
-    match expiry {
-        Expiry::Unset => read(cx, args, Read::Value, Combine::Last),
-        Expiry::Keyword => exchange(cx, &args[0], Op::Persist),
-        Expiry::Time(unit, time) => {
-            let ttl_ms = unit.positive_ttl_ms(time, cx, "getex")?;
-            exchange(cx, &args[0], Op::Expire(ttl_ms, TtlWhen::ALWAYS))
-        }
     }
 }

@@ -1,12 +1,13 @@
 //! The table of commands.
 
 use super::keys::{self, Unit};
-use super::{Command, Context, Keyspace, Parsed, control, describe, integer, strings};
-use crate::data::{Condition, Edit, Number, Read, Shape};
-use crate::{Combine, Reply, errors};
+use super::strings::{self, each, exchange, number, one, put};
+use super::{Args, Command, Keyspace, Parsed, control, describe, integer, owned, scripts};
+use crate::{Form, Plan, Reply, errors};
 use Flag::{Keyed, NoAuth, NoMulti, NoScript, ReadOnly, Write};
 use bytes::Bytes;
-use wire::cache::ops::{Op, Ttl, When};
+use wire::cache::ops::When;
+use wire::cache::steps::Action;
 
 /// A property of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +35,7 @@ pub struct Spec {
     /// The number of arguments, including the command name. A value of -N means at least N.
     pub(super) arity: i8,
     pub(super) flags: &'static [Flag],
-    parse: fn(&[Bytes], Context) -> Parsed,
+    parse: fn(Args<'_>, &mut Plan) -> Parsed,
 }
 
 impl Spec {
@@ -50,8 +51,8 @@ impl Spec {
     /// # Errors
     /// The reply for an unknown command, or for a wrong number of arguments.
     #[inline]
-    pub fn of(args: &[Bytes]) -> Result<&'static Spec, Reply> {
-        let spec = Spec::find(&args[0]).ok_or_else(|| errors::unknown_command(args))?;
+    pub fn of(args: Args<'_>) -> Result<&'static Spec, Reply> {
+        let spec = Spec::find(args[0]).ok_or_else(|| errors::unknown_command(args))?;
         if spec.takes(args.len()) { Ok(spec) } else { Err(errors::arity(spec.name)) }
     }
 
@@ -60,18 +61,33 @@ impl Spec {
         self.flags.contains(&flag)
     }
 
+    /// The command's position in [`COMMANDS`].
+    #[inline]
+    pub fn index(&self) -> usize {
+        COMMANDS.element_offset(self).expect("every command is in the table")
+    }
+
+    /// The positions of the first and the last key, and the step. A negative one is the last word.
+    pub(super) fn key_positions(&self) -> Option<(usize, i8, usize)> {
+        self.flags.iter().find_map(|flag| match *flag {
+            Keyed(first, last, step) => Some((first as usize, last, step as usize)),
+            _ => None,
+        })
+    }
+
     pub(crate) fn takes(&self, count: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         count == arity || (self.arity < 0 && count > arity)
     }
 
-    /// Parses a command's arguments. The caller must already have checked their number.
+    /// Parses a command's arguments. The caller must already have checked their number. A command
+    /// on keys adds its steps to `plan`.
     ///
     /// # Errors
-    /// The reply for an invalid argument.
+    /// The reply for an invalid argument. The plan may then have some of the command's steps.
     #[inline]
-    pub fn parse(&self, args: &[Bytes], context: Context) -> Result<Command, Reply> {
-        (self.parse)(&args[1..], context)
+    pub fn parse(&self, args: Args<'_>, plan: &mut Plan) -> Result<Command, Reply> {
+        (self.parse)(&args[1..], plan)
     }
 }
 
@@ -79,7 +95,7 @@ const fn spec(
     name: &'static str,
     arity: i8,
     flags: &'static [Flag],
-    parse: fn(&[Bytes], Context) -> Parsed,
+    parse: fn(Args<'_>, &mut Plan) -> Parsed,
 ) -> Spec {
     assert!(name.len() <= size_of::<u128>(), "a sort key has the whole name");
     Spec { name, sort_key: sort_key(name.as_bytes()), arity, flags, parse }
@@ -108,78 +124,77 @@ const IMMEDIATE: &[Flag] = &[NoScript, NoMulti];
 /// All supported commands, sorted by name. Each parser receives the arguments after the command
 /// name.
 #[rustfmt::skip]
-pub(super) static COMMANDS: &[Spec] = &[
-    spec("append", 3, WRITES, |a, cx| strings::op(cx, &a[0], Op::Append(a[1].clone()))),
+pub static COMMANDS: &[Spec] = &[
+    spec("append", 3, WRITES, |a, p| number(p, a[0], Action::Append(a[1]))),
     spec("auth", -2, CONNECTION, control::auth),
-    spec("client", -2, &[NoScript], |a, _| Ok(Command::Client(a.to_vec()))),
+    spec("client", -2, &[NoScript], control::client),
     spec("command", -1, &[], describe::command),
-    spec("config", -2, &[NoScript], |a, _| Ok(Command::Config(a.to_vec()))),
+    spec("config", -2, &[NoScript], |a, _| Ok(Command::Config(owned(a)))),
     spec("dbsize", 1, &[ReadOnly, NoScript], |_, _| Ok(Command::Keyspace(Keyspace::Size))),
-    spec("decr", 2, WRITES, |a, cx| strings::op(cx, &a[0], Op::Add(-1))),
+    spec("decr", 2, WRITES, |a, p| number(p, a[0], Action::Add(-1))),
     spec("decrby", 3, WRITES, strings::decrement),
-    spec("del", -2, WRITES_ALL, keys::delete),
-    spec("delifeq", 3, WRITES, |a, cx| {
-        strings::edit(cx, &a[0], Edit::Apply(Condition::Equal(a[1].clone()), Op::Delete, Some(Shape::Integer)))
-    }),
+    spec("del", -2, WRITES_ALL, |a, p| each(p, a, Action::Delete, Form::Sum)),
+    spec("delifeq", 3, WRITES, strings::delete_if_equal),
     spec("discard", 1, IMMEDIATE, |_, _| Ok(Command::Discard)),
-    spec("echo", 2, &[], |a, _| Ok(Command::Reply(Reply::Bulk(a[0].clone())))),
-    spec("eval", -3, &[NoScript], |a, cx| control::eval(a, cx, false, false)),
-    spec("eval_ro", -3, &[NoScript], |a, cx| control::eval(a, cx, false, true)),
-    spec("evalsha", -3, &[NoScript], |a, cx| control::eval(a, cx, true, false)),
-    spec("evalsha_ro", -3, &[NoScript], |a, cx| control::eval(a, cx, true, true)),
+    spec("echo", 2, &[], |a, _| Ok(Command::Reply(Reply::Bulk(Bytes::copy_from_slice(a[0]))))),
+    spec("eval", -3, &[NoScript], |a, _| scripts::eval(a, false, false)),
+    spec("eval_ro", -3, &[NoScript], |a, _| scripts::eval(a, false, true)),
+    spec("evalsha", -3, &[NoScript], |a, _| scripts::eval(a, true, false)),
+    spec("evalsha_ro", -3, &[NoScript], |a, _| scripts::eval(a, true, true)),
     spec("exec", 1, IMMEDIATE, |_, _| Ok(Command::Exec)),
-    spec("exists", -2, READS_ALL, |a, cx| strings::read(cx, a, Read::Ttl(Shape::Exists), Combine::Sum)),
-    spec("expire", -3, WRITES, |a, cx| keys::expire(a, cx, Unit::SECONDS, "expire")),
-    spec("expireat", -3, WRITES, |a, cx| keys::expire(a, cx, Unit::UNIX_SECONDS, "expireat")),
-    spec("expiretime", 2, READS, |a, cx| keys::ttl(a, cx, Unit::UNIX_SECONDS)),
+    spec("exists", -2, READS_ALL, |a, p| each(p, a, Action::Ttl, Form::Count)),
+    spec("expire", -3, WRITES, |a, p| keys::expire(a, p, Unit::SECONDS, "expire")),
+    spec("expireat", -3, WRITES, |a, p| keys::expire(a, p, Unit::UNIX_SECONDS, "expireat")),
+    spec("expiretime", 2, READS, |a, p| keys::ttl(a, p, Unit::UNIX_SECONDS)),
     spec("flushall", -1, &[Write, NoScript], |a, _| control::flush(a, Command::Keyspace(Keyspace::FlushAll))),
     spec("flushdb", -1, &[Write, NoScript], |a, _| control::flush(a, Command::Keyspace(Keyspace::Flush))),
-    spec("function", -2, &[NoScript], control::function),
-    spec("get", 2, READS, |a, cx| strings::read(cx, a, Read::Value, Combine::Last)),
-    spec("getdel", 2, WRITES, |a, cx| strings::exchange(cx, &a[0], Op::Delete)),
+    spec("function", -2, &[NoScript], scripts::function),
+    spec("get", 2, READS, |a, p| one(p, a[0], Action::Get, Form::Value)),
+    spec("getdel", 2, WRITES, |a, p| exchange(p, a[0], Action::Delete)),
     spec("getex", -2, WRITES, strings::get_and_expire),
     spec("getrange", 4, READS, strings::get_range),
-    spec("getset", 3, WRITES, |a, cx| strings::exchange(cx, &a[0], Op::Put(a[1].clone(), Ttl::None, When::Always))),
+    spec("getset", 3, WRITES, |a, p| exchange(p, a[0], put(a[1], When::Always))),
     spec("hello", -1, CONNECTION, control::hello),
-    spec("incr", 2, WRITES, |a, cx| strings::op(cx, &a[0], Op::Add(1))),
-    spec("incrby", 3, WRITES, |a, cx| strings::op(cx, &a[0], Op::Add(integer(&a[1])?))),
-    spec("incrbyfloat", 3, WRITES, |a, cx| strings::edit(cx, &a[0], Edit::AddFloat(Number::parse(&a[1])?))),
-    spec("info", -1, &[NoScript], |a, _| Ok(Command::Info(a.to_vec()))),
+    spec("incr", 2, WRITES, |a, p| number(p, a[0], Action::Add(1))),
+    spec("incrby", 3, WRITES, |a, p| number(p, a[0], Action::Add(integer(a[1])?))),
+    spec("incrbyfloat", 3, WRITES, |a, p| one(p, a[0], Action::AddFloat(a[1]), Form::Value)),
+    spec("info", -1, &[NoScript], |a, _| Ok(Command::Info(owned(a)))),
     spec("keys", 2, &[ReadOnly, NoScript], keys::keys),
     spec("memory", -2, &[ReadOnly], keys::memory),
-    spec("mget", -2, READS_ALL, |a, cx| strings::read(cx, a, Read::Value, Combine::Array)),
+    spec("mget", -2, READS_ALL, |a, p| each(p, a, Action::Get, Form::Values)),
     spec("mset", -3, WRITES_PAIRS, strings::set_all),
     spec("msetnx", -3, WRITES_PAIRS, strings::set_all_if_absent),
     spec("multi", 1, IMMEDIATE, |_, _| Ok(Command::Multi)),
-    spec("persist", 2, WRITES, |a, cx| strings::op(cx, &a[0], Op::Persist)),
-    spec("pexpire", -3, WRITES, |a, cx| keys::expire(a, cx, Unit::MS, "pexpire")),
-    spec("pexpireat", -3, WRITES, |a, cx| keys::expire(a, cx, Unit::UNIX_MS, "pexpireat")),
-    spec("pexpiretime", 2, READS, |a, cx| keys::ttl(a, cx, Unit::UNIX_MS)),
+    spec("persist", 2, WRITES, |a, p| number(p, a[0], Action::Persist)),
+    spec("pexpire", -3, WRITES, |a, p| keys::expire(a, p, Unit::MS, "pexpire")),
+    spec("pexpireat", -3, WRITES, |a, p| keys::expire(a, p, Unit::UNIX_MS, "pexpireat")),
+    spec("pexpiretime", 2, READS, |a, p| keys::ttl(a, p, Unit::UNIX_MS)),
     spec("ping", -1, &[], control::ping),
-    spec("psetex", 4, WRITES, |a, cx| strings::set_with_ttl(a, cx, Unit::MS, "psetex")),
-    spec("pttl", 2, READS, |a, cx| keys::ttl(a, cx, Unit::MS)),
+    spec("psetex", 4, WRITES, |a, p| strings::set_with_ttl(a, p, Unit::MS, "psetex")),
+    spec("pttl", 2, READS, |a, p| keys::ttl(a, p, Unit::MS)),
     spec("quit", -1, &[NoScript, NoAuth, NoMulti], |_, _| Ok(Command::Quit)),
-    spec("rename", 3, WRITES_TWO, |a, cx| keys::rename(a, cx, false)),
-    spec("renamenx", 3, WRITES_TWO, |a, cx| keys::rename(a, cx, true)),
+    spec("rename", 3, WRITES_TWO, |a, p| keys::rename(a, p, When::Always)),
+    spec("renamenx", 3, WRITES_TWO, |a, p| keys::rename(a, p, When::Absent)),
     spec("reset", 1, &[NoScript, NoAuth, NoMulti], |_, _| Ok(Command::Reset)),
     spec("role", 1, &[NoScript], control::role),
     spec("scan", -2, &[ReadOnly, NoScript], keys::scan),
-    spec("script", -2, &[NoScript], control::script),
+    spec("script", -2, &[NoScript], scripts::script),
     spec("select", 2, &[], control::select),
     spec("set", -3, WRITES, strings::set),
-    spec("setex", 4, WRITES, |a, cx| strings::set_with_ttl(a, cx, Unit::SECONDS, "setex")),
-    spec("setnx", 3, WRITES, |a, cx| strings::op(cx, &a[0], Op::Put(a[1].clone(), Ttl::None, When::Absent))),
+    spec("setex", 4, WRITES, |a, p| strings::set_with_ttl(a, p, Unit::SECONDS, "setex")),
+    spec("setnx", 3, WRITES, |a, p| number(p, a[0], put(a[1], When::Absent))),
     spec("setrange", 4, WRITES, strings::set_range),
-    spec("strlen", 2, READS, |a, cx| strings::read(cx, a, Read::Length, Combine::Last)),
+    spec("slowlog", -2, &[NoScript], |a, _| Ok(Command::SlowLog(owned(a)))),
+    spec("strlen", 2, READS, |a, p| number(p, a[0], Action::Length)),
     spec("substr", 4, READS, strings::get_range),
     spec("time", 1, &[], control::time),
-    spec("touch", -2, READS_ALL, |a, cx| strings::read(cx, a, Read::Ttl(Shape::Exists), Combine::Sum)),
-    spec("ttl", 2, READS, |a, cx| keys::ttl(a, cx, Unit::SECONDS)),
-    spec("type", 2, READS, |a, cx| strings::read(cx, a, Read::Ttl(Shape::Type), Combine::Last)),
-    spec("unlink", -2, WRITES_ALL, keys::delete),
+    spec("touch", -2, READS_ALL, |a, p| each(p, a, Action::Ttl, Form::Count)),
+    spec("ttl", 2, READS, |a, p| keys::ttl(a, p, Unit::SECONDS)),
+    spec("type", 2, READS, |a, p| one(p, a[0], Action::Ttl, Form::Type)),
+    spec("unlink", -2, WRITES_ALL, |a, p| each(p, a, Action::Delete, Form::Sum)),
     spec("unwatch", 1, &[NoScript], |_, _| Ok(Command::Unwatch)),
     spec("wait", 3, &[NoScript], control::wait),
-    spec("watch", -2, &[NoScript, NoMulti, Keyed(1, -1, 1)], |a, cx| cx.keys(a).map(Command::Watch)),
+    spec("watch", -2, &[NoScript, NoMulti, Keyed(1, -1, 1)], control::watch),
 ];
 
 #[test]

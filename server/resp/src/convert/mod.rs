@@ -19,8 +19,8 @@
 
 mod checks;
 
-use crate::shards::{apply_each, fetch_each};
-use crate::{Fault, Key, Shards, Stored, key};
+use crate::shards::{Stored, apply_each, fetch_each};
+use crate::{Fault, Key, Shards, key};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -162,7 +162,7 @@ impl<S: Shards> Conversion<'_, S> {
         let (names, mut by_shard) =
             (Vec::from_iter(rows.iter().map(|(_, row)| row.key)), BTreeMap::<_, Vec<_>>::new());
         let mut gone = 0;
-        fetch_each(self.shards, (self.epoch, 0), &names, |at, _, entry| {
+        fetch_each(self.shards, Some(self.epoch), 0, &names, |at, _, entry| {
             gone += usize::from(!entry.exists());
             if entry.exists() {
                 let (name, entry) = renamed(rows[at].0, self.wanted, names[at], entry);

@@ -145,6 +145,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         pool: Default::default(),
         lacking: 0,
         security: Default::default(),
+        redis: Default::default(),
         nodes: Meta::with_initial_members(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),
     }
 }

@@ -1,22 +1,35 @@
-//! The connections from a data thread's fronts to engines: local ones to the thread's own, and
-//! sockets to all others.
+//! The connections from a data thread's front to engines: local ones to the thread's own, and
+//! sockets to all others. Each tenant has its own.
 
-use super::visit::Dial;
-use super::{Host, Tenant, Use};
+use super::mail::Message;
+use super::{Host, Use};
 use crate::gateway;
+use crate::http::relay::connect_through;
+use crate::http::{Stream, spawn, within};
+use crate::redis::Port;
+use crate::telemetry::status::Facts;
 use engine::ids::{ConnId, SessionId};
+use front::Tenant;
 use front::core::{ConnectionError, Event, LinkId, Moment, NodeError};
 use node::data_plane::FrontIo;
 use node::net::Socket;
+use resp::Reply;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use wire::auth::{Credential, PrincipalId};
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{DetailedError, Error, Hello, Welcome};
 use wire::{Header, WireError};
 
-/// A connection that a front's client has asked for.
-pub struct Link {
+const DIAL_WITHIN: Duration = Duration::from_secs(2);
+
+/// A tenant's connections.
+#[derive(Default)]
+pub struct Links(Vec<Link>);
+
+/// A connection that a tenant's client has asked for.
+struct Link {
     id: LinkId,
     /// The connection, or `None` while it is being dialled.
     conn: Option<ConnId>,
@@ -28,54 +41,254 @@ pub struct Link {
     partial: Vec<u8>,
 }
 
-impl Tenant {
-    pub(super) fn on_link_input(&mut self, now: Moment, id: LinkId, bytes: &[u8]) {
-        let Some(at) = self.links.iter().position(|it| it.id == id) else { return };
-        let mut partial = std::mem::take(&mut self.links[at].partial);
-        if !partial.is_empty() {
+/// A data thread's request for a socket to an engine.
+pub struct Dial {
+    thread: usize,
+    /// The position and the number of the tenant that wants it, and its link there.
+    tenant: (usize, u64),
+    link: LinkId,
+    engine: u32,
+    address: Arc<str>,
+    /// The address of a node to go through.
+    relay: Option<Arc<str>>,
+    /// The credential for TLS, or `None` for plain text.
+    credential: Option<String>,
+}
+
+impl Links {
+    #[inline]
+    fn position(&self, id: LinkId) -> Option<usize> {
+        self.0.iter().position(|it| it.id == id)
+    }
+}
+
+impl Host {
+    #[inline]
+    fn tenant(&mut self, at: usize) -> &mut Tenant<Links> {
+        self.front.tenant(at).expect("a tenant outlives its links")
+    }
+
+    fn facts(&self) -> Arc<Facts> {
+        Arc::clone(&self.port.site.serving.get().expect("a tenant exists").facts)
+    }
+
+    pub(super) fn on_link_input(&mut self, now: Moment, at: usize, id: LinkId, bytes: &[u8]) {
+        let links = &mut self.tenant(at).links;
+        let Some(link) = links.position(id) else { return };
+        let mut partial = std::mem::take(&mut links.0[link].partial);
+        if partial.is_empty() {
+            let used = self.read_frames(now, at, link, bytes);
+            partial.extend_from_slice(&bytes[used..]);
+        } else {
             partial.extend_from_slice(bytes);
+            let used = self.read_frames(now, at, link, &partial);
+            partial.drain(..used);
         }
-        let mut rest = if partial.is_empty() { bytes } else { &partial };
-        while !self.links[at].is_over {
-            let frame = match wire::split(rest, FRAME_BYTES_MAX) {
-                Ok(Some(frame)) => frame,
-                Ok(None) => break,
-                Err(error) => return self.fail_link(now, at, ConnectionError::Malformed(error)),
+
+        let tenant = self.tenant(at);
+        if !partial.is_empty() {
+            tenant.core.on_bytes(now, id);
+            tenant.links.0[link].partial = partial;
+        }
+    }
+
+    /// Handles the whole frames at the start of `bytes`, and returns their size.
+    #[inline]
+    fn read_frames(&mut self, now: Moment, at: usize, link: usize, bytes: &[u8]) -> usize {
+        let mut used = 0;
+        loop {
+            let tenant = self.tenant(at);
+            let Link { id, is_over, ref mut is_welcomed, .. } = tenant.links.0[link];
+            let frame = match wire::split(&bytes[used..], FRAME_BYTES_MAX) {
+                Ok(Some(frame)) if !is_over => frame,
+                Ok(_) => return used,
+                Err(error) => {
+                    fail(tenant, now, link, ConnectionError::Malformed(error));
+                    return bytes.len();
+                }
             };
-            rest = &rest[frame.used..];
-            if std::mem::replace(&mut self.links[at].is_welcomed, true) {
-                self.front.on_frame(now, id, &frame.header, frame.body);
+            used += frame.used;
+
+            let was_welcomed = std::mem::replace(is_welcomed, true);
+            if was_welcomed {
+                self.front.on_frame(now, at, id, &frame.header, frame.body);
                 continue;
             }
             match welcome(&frame.header, frame.body) {
-                Ok(welcome) => self.front.core.on_connected(now, id, &welcome),
-                Err(why) => self.fail_link(now, at, why),
+                Ok(welcome) => tenant.core.on_connected(now, id, &welcome),
+                Err(why) => fail(tenant, now, link, why),
             }
         }
-        match partial.len().checked_sub(rest.len()).filter(|_| !partial.is_empty()) {
-            Some(used) => drop(partial.drain(..used)),
-            None => partial = rest.to_vec(),
-        }
-        if !partial.is_empty() {
-            self.front.core.on_bytes(now, id);
-        }
-        self.links[at].partial = partial;
     }
 
-    pub(super) fn on_link_ended(&mut self, now: Moment, id: LinkId) {
-        if let Some(at) = self.links.iter().position(|it| it.id == id) {
-            self.fail_link(
+    pub(super) fn on_link_ended(&mut self, now: Moment, at: usize, id: LinkId) {
+        let tenant = self.tenant(at);
+        if let Some(link) = tenant.links.position(id) {
+            fail(
+                tenant,
                 now,
-                at,
+                link,
                 ConnectionError::World("the node closed the connection".into()),
             );
         }
     }
 
-    fn fail_link(&mut self, now: Moment, at: usize, why: ConnectionError) {
-        if !std::mem::replace(&mut self.links[at].is_over, true) {
-            self.front.core.on_closed(now, self.links[at].id, why);
+    /// Opens and closes the connections that the tenants ask for, and sends their output. Returns
+    /// true if a local engine has got input.
+    #[inline]
+    pub(super) fn serve_links(&mut self, io: &mut FrontIo<'_>) -> bool {
+        let mut has_local_input = false;
+        for at in 0..self.front.tenant_slots() {
+            if self.front.tenant(at).is_some() {
+                has_local_input |= self.serve_tenant(io, at);
+            }
         }
+        has_local_input
+    }
+
+    fn serve_tenant(&mut self, io: &mut FrontIo<'_>, at: usize) -> bool {
+        let mut has_local_input = false;
+        while let Some(event) = self.tenant(at).core.next_event() {
+            match event {
+                Event::Connect { link, address, engine } => {
+                    has_local_input |= self.connect(io, at, link, address, engine);
+                }
+                Event::Close { link } => {
+                    self.tenant(at).links.0.iter_mut().for_each(|it| it.is_over |= it.id == link);
+                }
+                Event::Unreached { .. } | Event::Left => {
+                    self.remove_tenant(io, at, &event);
+                    return has_local_input;
+                }
+                _ => {}
+            }
+        }
+
+        while let Some(over) = self.tenant(at).links.0.iter().position(|it| it.is_over) {
+            let link = self.tenant(at).links.0.swap_remove(over);
+            self.close_link(io, &link);
+        }
+
+        let Tenant { core, links, .. } = self.tenant(at);
+        while let Some(id) = core.next_to_send() {
+            let link = links.0.iter().find(|it| it.id == id && it.is_welcomed);
+            if let Some(&Link { conn: Some(conn), is_local, .. }) = link
+                && let Some(bytes) = core.bytes_of(id)
+            {
+                io.send(conn, bytes);
+                has_local_input |= is_local;
+            }
+        }
+        has_local_input
+    }
+
+    /// Removes a tenant whose client has ended.
+    #[cold]
+    fn remove_tenant(&mut self, io: &mut FrontIo<'_>, at: usize, event: &Event) {
+        let links = self.front.remove_tenant(Moment(io.now.0), at, &error_of(event));
+        for link in links.expect("it exists").0 {
+            self.close_link(io, &link);
+        }
+    }
+
+    fn close_link(&mut self, io: &mut FrontIo<'_>, link: &Link) {
+        if let Some(conn) = link.conn {
+            io.close(conn);
+            self.end_use(conn);
+        }
+    }
+
+    /// Starts to connect. Returns true if the engine runs on this thread.
+    #[cold]
+    fn connect(
+        &mut self,
+        io: &mut FrontIo<'_>,
+        at: usize,
+        link: LinkId,
+        address: Arc<str>,
+        engine: u32,
+    ) -> bool {
+        let facts = self.facts();
+        let thread = self.thread;
+        let Tenant { core, links, principal, number, .. } = self.tenant(at);
+
+        let own = core.map().and_then(|map| map.nodes.get(&facts.node.0));
+        let is_own = *address == facts.advertise || own.is_some_and(|it| *it.address == *address);
+        let principal = Some(*principal).filter(|it| *it != PrincipalId::ANONYMOUS);
+        let credential = principal.map_or(Credential::Anonymous, Credential::Delegated);
+        let session = SessionId(core.hello(engine, "").client);
+        let name = gateway::client_name(&facts);
+
+        let conn = is_own.then(|| io.connect(engine, &credential, session, &name)).flatten();
+        links.0.push(Link {
+            id: link,
+            conn,
+            is_local: conn.is_some(),
+            is_welcomed: false,
+            is_over: false,
+            partial: Vec::new(),
+        });
+        if let Some(conn) = conn {
+            self.set_use(conn, Use::Link(at, link));
+            return true;
+        }
+
+        let dial = Dial {
+            thread,
+            tenant: (at, *number),
+            link,
+            engine,
+            address: if is_own { facts.listen[..].into() } else { address },
+            relay: core.relay_of(link).cloned().filter(|_| !is_own),
+            credential: principal.map(gateway::credential),
+        };
+        let _never_closed = self.port.hosts.dials.0.try_send(dial);
+        false
+    }
+
+    /// Sends the hello on a new socket, unless nobody wants it any more.
+    pub(super) fn on_dialed(
+        &mut self,
+        io: &mut FrontIo<'_>,
+        dial: &Dial,
+        socket: io::Result<Socket>,
+    ) {
+        let name = gateway::client_name(&self.facts());
+        let (at, number) = dial.tenant;
+        let Some(tenant) = self.front.tenant(at).filter(|it| it.number == number) else { return };
+        let Some(link) = tenant.links.position(dial.link) else { return };
+
+        let conn = match socket {
+            Ok(socket) => io.adopt(socket),
+            Err(why) => {
+                let why = ConnectionError::World(why.to_string().into());
+                return fail(tenant, Moment(io.now.0), link, why);
+            }
+        };
+        tenant.links.0[link].conn = Some(conn);
+
+        let credentials = dial.credential.as_deref().unwrap_or_default().as_bytes();
+        let hello = Hello { credentials, ..tenant.core.hello(dial.engine, &name) };
+        let mut frame = Vec::new();
+        wire::frame(&mut frame, &Header::new(Hello::KIND, 1), |body| hello.encode(body));
+        io.send(conn, &mut frame);
+        self.set_use(conn, Use::Link(at, dial.link));
+    }
+}
+
+fn fail(tenant: &mut Tenant<Links>, now: Moment, link: usize, why: ConnectionError) {
+    let link = &mut tenant.links.0[link];
+    let was_over = std::mem::replace(&mut link.is_over, true);
+    if !was_over {
+        tenant.core.on_closed(now, link.id, why);
+    }
+}
+
+/// The error for the commands of a tenant whose client has ended with this event.
+fn error_of(event: &Event) -> Reply {
+    match event {
+        Event::Unreached { .. } => Reply::error("TRYAGAIN this node cannot reach its cluster"),
+        _ => resp::errors::OVERDUE,
     }
 }
 
@@ -87,154 +300,29 @@ fn welcome(header: &Header, body: &[u8]) -> Result<Welcome, ConnectionError> {
         DetailedError::KIND => DetailedError::decode(body),
         _ => Err(WireError::Malformed),
     };
-    Err(refusal.map_or_else(ConnectionError::Malformed, |it| {
-        ConnectionError::Said(NodeError::of(&it).into_owned())
-    }))
+    let refusal = refusal.map_err(ConnectionError::Malformed)?;
+    Err(ConnectionError::Said(NodeError::of(&refusal).into_owned()))
 }
 
-impl Host {
-    /// Opens and closes the connections that a tenant's client asks for, and sends its output.
-    /// Returns true if a local engine has got input.
-    pub(super) fn serve_links(&mut self, io: &mut FrontIo<'_>, at: usize) -> bool {
-        let mut has_local_input = false;
-        while let Some(event) = self.tenant(at).front.core.next_event() {
-            let tenant = self.tenant(at);
-            match event {
-                Event::Connect { link, address, engine } => {
-                    has_local_input |= self.connect(io, at, link, address, engine)
-                }
-                Event::Close { link } => {
-                    tenant.links.iter_mut().for_each(|it| it.is_over |= it.id == link)
-                }
-                Event::Unreached { .. } | Event::Left => {
-                    (tenant.is_retired, tenant.has_ended) = (true, true);
-                    tenant.front.ids().into_iter().for_each(|id| tenant.front.dismiss(id));
-                }
-                _ => {}
-            }
-        }
-        self.close_links(io, at);
-        let Tenant { front, links, .. } = self.tenant(at);
-        while let Some(id) = front.core.next_to_send() {
-            let link = links.iter().find(|it| it.id == id && it.is_welcomed);
-            if let (Some(&Link { conn: Some(conn), is_local, .. }), Some(bytes)) =
-                (link, front.core.bytes_of(id))
-            {
-                io.send(conn, bytes);
-                has_local_input |= is_local;
-            }
-        }
-        has_local_input
-    }
-
-    /// Starts to connect. Returns true if the engine runs on this thread.
-    fn connect(
-        &mut self,
-        io: &mut FrontIo<'_>,
-        at: usize,
-        link: LinkId,
-        address: Arc<str>,
-        engine: u32,
-    ) -> bool {
-        let (site, thread) = (Arc::clone(&self.port.site), self.thread);
-        let (facts, tenant) =
-            (&site.serving.get().expect("the tenant was made for it").facts, self.tenant(at));
-        let own = tenant.front.core.map().and_then(|it| it.nodes.get(&facts.node.0));
-        let is_own = *address == facts.advertise || own.is_some_and(|it| *it.address == *address);
-        let is_anonymous = tenant.principal == PrincipalId::ANONYMOUS;
-        let credential = if is_anonymous {
-            Credential::Anonymous
-        } else {
-            Credential::Delegated(tenant.principal)
-        };
-        let session = SessionId(tenant.front.core.hello(engine, "").client);
-        let conn = is_own
-            .then(|| io.connect(engine, &credential, session, &gateway::client_name(facts)))
-            .flatten();
-        tenant.links.push(Link {
-            id: link,
-            conn,
-            is_local: conn.is_some(),
-            is_welcomed: false,
-            is_over: false,
-            partial: Vec::new(),
+/// Opens the sockets that data threads ask for, so that those never resolve a name or run a TLS
+/// handshake. It runs on each gateway thread that has had a Redis connection.
+pub async fn dial(port: Arc<Port>) {
+    while let Ok(dial) = port.hosts.dials.1.recv().await {
+        let port = Arc::clone(&port);
+        spawn(async move {
+            let socket = within(DIAL_WITHIN, open(&port, &dial)).await;
+            let socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
+            port.hosts.send(dial.thread, Message::Dialed(Box::new(dial), socket));
         });
-        let relay = tenant.front.core.relay_of(link).cloned().filter(|_| !is_own);
-        let dial_credential = (!is_anonymous).then(|| gateway::credential(tenant.principal));
-        let (tenant, address) =
-            (tenant.number, if is_own { facts.listen[..].into() } else { address });
-        match conn {
-            Some(conn) => self.set_use(conn, Use::Link(at, link)),
-            None => self.port.hosts.ask_to_dial(Dial {
-                thread,
-                tenant,
-                link,
-                engine,
-                address,
-                relay,
-                credential: dial_credential,
-            }),
-        }
-        conn.is_some()
     }
+}
 
-    /// Sends the hello on a new socket, unless nobody wants it any more.
-    pub(super) fn on_dialed(
-        &mut self,
-        io: &mut FrontIo<'_>,
-        dial: &Dial,
-        socket: io::Result<Socket>,
-    ) {
-        let Some(at) = self
-            .tenants
-            .iter()
-            .position(|it| it.as_ref().is_some_and(|it| it.number == dial.tenant))
-        else {
-            return;
-        };
-        let name = gateway::client_name(
-            &self.port.site.serving.get().expect("the tenant was made for it").facts,
-        );
-        let tenant = self.tenant(at);
-        let Some(link) = tenant.links.iter().position(|it| it.id == dial.link) else { return };
-        let conn = match socket {
-            Ok(socket) => io.adopt(socket),
-            Err(why) => {
-                return tenant.fail_link(
-                    Moment(io.now.0),
-                    link,
-                    ConnectionError::World(why.to_string().into()),
-                );
-            }
-        };
-        tenant.links[link].conn = Some(conn);
-        let credential = dial.credential.as_deref().unwrap_or_default();
-        let mut frame = Vec::new();
-        let hello = Hello {
-            credentials: credential.as_bytes(),
-            ..tenant.front.core.hello(dial.engine, &name)
-        };
-        wire::frame(&mut frame, &Header::new(Hello::KIND, 1), |body| hello.encode(body));
-        io.send(conn, &mut frame);
-        self.set_use(conn, Use::Link(at, dial.link));
-    }
-
-    fn close_links(&mut self, io: &mut FrontIo<'_>, at: usize) {
-        while let Some(over) = self.tenant(at).links.iter().position(|it| it.is_over) {
-            if let Some(conn) = self.tenant(at).links.swap_remove(over).conn {
-                io.close(conn);
-                self.end_use(conn);
-            }
-        }
-    }
-
-    /// Removes a tenant whose client has ended, once its visitors have left.
-    pub(super) fn remove_if_ended(&mut self, io: &mut FrontIo<'_>, at: usize) {
-        let tenant = self.tenant(at);
-        if tenant.has_ended && tenant.front.is_empty() {
-            tenant.links.iter_mut().for_each(|it| it.is_over = true);
-            self.close_links(io, at);
-            self.tenants[at] = None;
-        }
-    }
+async fn open(port: &Port, dial: &Dial) -> io::Result<Socket> {
+    let security = port.site.guard.tls().filter(|_| dial.credential.is_some()).map(|it| &**it);
+    let credential = dial.credential.as_deref().unwrap_or_default();
+    let stream = match &dial.relay {
+        Some(relay) => connect_through(relay, &dial.address, security, credential).await?,
+        None => Stream::connect(&dial.address, security).await?,
+    };
+    stream.into_socket(&mut Vec::new())
 }

@@ -7,7 +7,7 @@
 
 mod scheduler;
 
-pub use scheduler::Owner;
+pub use scheduler::{Owner, Source};
 
 use crate::pool::{Pool, Share, Use};
 use lua::{Limits, Sandbox};
@@ -63,10 +63,6 @@ pub struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    pub fn set_seed(&mut self, seed: u32) {
-        self.sandbox.set_seed(seed);
-    }
-
     /// Calls `work`, which runs or compiles one script, and calls it again with more memory while
     /// it runs out of that. Also returns the time lost before the last call.
     pub fn run(&mut self, mut work: impl FnMut(&mut Sandbox) -> Reply) -> (Reply, Duration) {
@@ -157,7 +153,8 @@ impl Workers {
         Ok(told.recv().await.expect("a panic ends the process"))
     }
 
-    fn submit(self: &Arc<Self>, owner: Owner, task: Task) -> std::io::Result<()> {
+    /// Queues a task for the Lua threads. Fails if there is no thread, and none can be started.
+    pub fn submit(self: &Arc<Self>, owner: Owner, task: Task) -> std::io::Result<()> {
         let mut state = self.state();
         if state.threads <= state.scheduler.owners() && state.threads < self.threads_max {
             let (workers, builder) = (Arc::clone(self), std::thread::Builder::new());
@@ -177,7 +174,8 @@ impl Workers {
     }
 
     fn serve(&self) {
-        let sandbox = Sandbox::new(limits(FIRST_BYTES_MAX)).expect("Lua's libraries load");
+        let mut sandbox = Sandbox::new(limits(FIRST_BYTES_MAX)).expect("Lua's libraries load");
+        sandbox.set_seed(getrandom::u32().unwrap_or_default());
         let mut worker = Worker {
             sandbox: sandbox.on_deadline(collation::interrupt_after),
             first_bytes: FIRST_BYTES_MAX,
@@ -267,7 +265,8 @@ mod tests {
                 Outcome::Finished(reply) | Outcome::Aborted(reply) => reply,
             };
 
-        let owner = Owner { principal: PrincipalId::ANONYMOUS, connection };
+        let owner =
+            Owner { principal: PrincipalId::ANONYMOUS, source: Source::Connection(connection) };
         workers.run(owner, move |worker| worker.run(run).0).await.unwrap()
     }
 

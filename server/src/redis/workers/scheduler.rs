@@ -1,18 +1,28 @@
 //! The order in which the Lua threads take tasks.
 //!
-//! Scheduling is round-robin among principals, and among the connections of each principal. A
-//! connection runs one task at a time. A principal gets at most three quarters of the threads, so
-//! its slow scripts cannot occupy all.
+//! Scheduling is round-robin among principals, and among the sources of each principal. A source
+//! runs one task at a time. A principal gets at most three quarters of the threads, so its slow
+//! scripts cannot occupy all.
 
+use engine::effects::RoundId;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use wire::auth::PrincipalId;
 
-/// The principal and the connection that submitted a task.
+/// The principal for which a task runs, and its source.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Owner {
     pub principal: PrincipalId,
-    pub connection: u64,
+    pub source: Source,
+}
+
+/// The origin of a task.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Source {
+    /// The Redis connection with this id.
+    Connection(u64),
+    /// A shard's leader.
+    Round(RoundId),
 }
 
 /// A round-robin scheduler of the waiting and running Lua tasks.
@@ -97,7 +107,7 @@ mod tests {
     const THREADS: usize = 8;
 
     fn owner(principal: u32, connection: u64) -> Owner {
-        Owner { principal: PrincipalId(principal), connection }
+        Owner { principal: PrincipalId(principal), source: Source::Connection(connection) }
     }
 
     fn start_all<T>(scheduler: &mut Scheduler<T>) -> Vec<T> {
@@ -145,7 +155,7 @@ mod tests {
     fn anonymous_callers_may_use_every_thread() {
         let mut scheduler = Scheduler::new(THREADS);
         for connection in 0..THREADS as u64 {
-            scheduler.push(Owner { principal: PrincipalId::ANONYMOUS, connection }, ());
+            scheduler.push(owner(PrincipalId::ANONYMOUS.0, connection), ());
         }
         assert_eq!(start_all(&mut scheduler).len(), THREADS);
     }

@@ -8,6 +8,7 @@
 mod exposition;
 mod growth;
 mod health;
+mod redis;
 mod resources;
 mod security;
 pub mod topics;
@@ -60,6 +61,7 @@ impl Collector for Scrape {
         resources::encode(&self.facts, &self.gathered, &mut families)?;
         self.cores(&mut families)?;
         self.requests(&mut families)?;
+        redis::encode(&self.facts, &self.gathered.redis, &mut families)?;
         self.wals(&mut families)?;
         self.groups(&mut families)?;
         growth::encode(&self.facts, &self.gathered, &mut families)?;

@@ -6,10 +6,12 @@
 mod brief;
 mod growth;
 mod health;
+mod redis;
 mod resources;
 mod scrub;
 mod security;
 
+pub use redis::{CommandCounts, CommandTotals, RedisCounters};
 pub use security::{Certificate, GATEWAY_NAME, HttpCounts, SecurityStatus};
 
 use crate::config::Settings;
@@ -113,6 +115,8 @@ pub struct Gathered {
     pub lacking: usize,
     /// The security mode, the certificates, and the counters of the HTTP port.
     pub security: SecurityStatus,
+    /// The counters of the Redis port.
+    pub redis: Arc<RedisCounters>,
 }
 
 /// Counts of the events that were reported to the control plane.

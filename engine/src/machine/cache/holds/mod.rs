@@ -17,7 +17,7 @@ mod codec;
 
 use super::Cache;
 use super::budget::{Added, Growth};
-use super::ops::decode_list;
+use super::lists::released::decode_list;
 use crate::ids::SessionId;
 use crate::limits::{HOLDS_MAX, STAGED_BYTES_PER_ENTRY_MAX, STAGED_LISTS_PER_ENTRY_MAX};
 use crate::machine::Outcome;
@@ -203,11 +203,15 @@ impl Cache {
     /// Adds a list of writes to the hold at `index`. Each write's result is 1 if its key exists
     /// now, and otherwise 0.
     fn stage(&mut self, registry: &mut SessionRegistry, index: usize, list: &[u8]) -> Verdict {
-        // Only writes whose effect does not depend on the stored value can be staged.
-        let may_stage = |keyed: &Keyed<'_>| {
-            matches!(keyed.op, Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always))
-                && self.holds.all[index].head.covers(keyed.key)
+        // Only writes whose effect does not depend on the stored value can be staged. One that keeps
+        // a TTL has no effect if its key expires first.
+        let is_blind = |op: Op<&[u8]>| match op {
+            Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always) => true,
+            Op::Put(_, Ttl::Keep, When::Present) => registry.rules().steps,
+            _ => false,
         };
+        let may_stage =
+            |keyed: &Keyed<'_>| is_blind(keyed.op) && self.holds.all[index].head.covers(keyed.key);
         let Some(ops) = decode_list(list).filter(|ops| ops.iter().all(may_stage)) else {
             return Verdict::refused(Code::BadMessage);
         };
@@ -224,8 +228,10 @@ impl Cache {
         // Check for room now, together with all that is staged already, so that a commit cannot
         // fail. `find_room` also adds the size of these writes to `growth`.
         let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind_write(registry, it)));
+        let now = registry.expiry_clock();
         let mut growth = Growth::beside_staged(self.holds.growth());
-        let room = self.find_room(registry, &drafts, Some(&mut growth));
+        let room =
+            self.find_room(registry, drafts.iter().map(|it| it.pending(now)), Some(&mut growth));
         if room.is_err() {
             return Verdict::refused(Code::StateFull);
         }
@@ -252,7 +258,7 @@ impl Cache {
 
             for keyed in Keyed::each(&list).map_while(Result::ok) {
                 let draft = self.draft_blind_write(registry, &keyed);
-                self.store(registry, &draft);
+                self.store(registry, draft.pending(registry.expiry_clock()));
             }
 
             applied_bytes += list.len();

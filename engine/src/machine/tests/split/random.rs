@@ -212,6 +212,7 @@ impl World {
             Outcome::Done { token } => format!("done {:?}", rank(*token)),
             Outcome::Refused { code, .. } => format!("{code:?}"),
             Outcome::Delivered { id, delivery } => format!("{:?} {delivery}", rank(*id)),
+            Outcome::Results(_) => unreachable!("no call has steps"),
             Outcome::Deliveries(rows) | Outcome::Receipts(rows) => {
                 format!("{:?}", rows.iter().map(|it| (rank(it.id), it.number)).collect::<Vec<_>>())
             }

@@ -76,7 +76,7 @@ impl Admission {
         command: &Command<'_>,
     ) {
         let machine = replica.state.machine();
-        let bytes = proposal.body.len() as u64;
+        let bytes = super::written_bytes(proposal, command);
         self.follow_allowances(machine);
         self.delivers_one = false;
 

@@ -34,6 +34,7 @@ use super::pressure::Pressure;
 use crate::budget::CACHE;
 use crate::budget::accounts::Incoming;
 use crate::ids::Index;
+use crate::limits::STEPS_WORK_BYTES_MAX;
 use crate::machine::{MESSAGE_ROW_BYTES, SharedTable};
 use crate::shard::clients::access::ShareLimit;
 use crate::shard::replica::state::State;
@@ -46,7 +47,9 @@ use explain::Explanations;
 use limits::{Allowed, Limit};
 use requests::Requests;
 use tenants::Tenants;
+use wire::cache::steps;
 use wire::command::{CacheOp, Command, Op, QueueOp};
+use wire::limits::VALUE_BYTES_MAX;
 
 /// The largest credit, in bytes of requests.
 const CREDIT_BYTES_MAX: u64 = 64 << 10;
@@ -133,7 +136,7 @@ impl Admission {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> Verdict {
-        self.credit -= proposal.body.len() as i64;
+        self.credit -= written_bytes(proposal, command) as i64;
         if self.credit >= 0 && !changes_limits(command) {
             return Verdict::Admitted;
         }
@@ -300,7 +303,7 @@ impl Admission {
         command: &Command<'_>,
     ) {
         let replica = &*cx.replica;
-        let request_bytes = proposal.body.len() as u64;
+        let request_bytes = written_bytes(proposal, command);
         let credit_for = |room: u64| (room / GROWTH_PER_BYTE).min(CREDIT_BYTES_MAX) as i64;
 
         if self.tenant_credit < 0 && proposal.sender.share_limit != ShareLimit::Unrestricted {
@@ -336,7 +339,27 @@ fn weight(proposal: &Proposal<'_>, command: &Command<'_>) -> i64 {
         Op::Queue(QueueOp::Receive(receive)) => i64::from(receive.most),
         _ => 0,
     };
-    proposal.body.len() as i64 + deliveries * MESSAGE_ROW_BYTES / GROWTH_PER_BYTE as i64
+    written_bytes(proposal, command) as i64
+        + deliveries * MESSAGE_ROW_BYTES / GROWTH_PER_BYTE as i64
+}
+
+/// The size of a request, plus the zeros with which it may pad values.
+#[inline(always)]
+fn written_bytes(proposal: &Proposal<'_>, command: &Command<'_>) -> u64 {
+    let padding = match &command.op {
+        Op::Cache(CacheOp::Commands(request)) => padding_bytes(request.steps),
+        _ => 0,
+    };
+    proposal.body.len() as u64 + padding
+}
+
+#[inline(never)]
+fn padding_bytes(encoded: &[u8]) -> u64 {
+    let offsets = steps::each(encoded).map_while(Result::ok).map(|step| match step.action {
+        steps::Action::Overwrite(offset, _) => offset.min(VALUE_BYTES_MAX as u64),
+        _ => 0,
+    });
+    offsets.sum::<u64>().min(STEPS_WORK_BYTES_MAX as u64)
 }
 
 /// True if a command may claim far more than its request's size, or change what others may claim.

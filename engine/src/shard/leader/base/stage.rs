@@ -1,8 +1,8 @@
 //! The stage: the leader's buffer for writes that cannot be proposed yet.
 //!
 //! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make
-//! room, for a loan, for a leadership transfer to end, or for a write whose commit it can share. It
-//! leaves the stage in one of three ways: it is proposed, it is refused, or its caller is
+//! room, for a loan, for scripts, for a leadership transfer to end, or for a write whose commit it
+//! can share. It leaves the stage in one of three ways: it is proposed, it is refused, or its caller is
 //! redirected to the new leader.
 //!
 //! # How it works
@@ -47,6 +47,11 @@ pub enum Awaited {
     /// The write waits for room that other shards may lend, or that is being freed. See
     /// [`admission`](crate::shard::leader::admission).
     Loan,
+    /// The request has scripts, and waits for the round with this number to start. See
+    /// [`scripts`](crate::shard::leader::scripts).
+    Round(u64),
+    /// The write waits for that round to end, because it has reserved one of the write's keys.
+    Reservation(u64),
     /// The write waits to share the commit of another. See
     /// [`lingering`](crate::shard::leader::lingering).
     NextWrite,

@@ -5,6 +5,7 @@ use crate::workload::auth::{HELD, LEAVES, Names, TENANTS, needs_permission};
 use crate::workload::lists::operations;
 use wire::auth::{Credential, Policy, Principal, PrincipalId, Quota, Verb};
 use wire::cache::ops::Op;
+use wire::cache::steps::{self, Action, Step};
 use wire::message::*;
 use wire::queues::{PolicyAction, SubscriptionAction};
 use wire::request::Family;
@@ -91,6 +92,16 @@ impl<'p> Subject<'p> {
         operations(ops).all(|it| self.may(verbs_of_op(it.op), it.key))
     }
 
+    /// Whether the subject may take a step. Only the actions that the workload uses are described.
+    fn may_take(self, step: &Step<'_>) -> bool {
+        let name = step.key.name;
+        match step.action {
+            Action::Script(_) => self.has(&[Verb::ScriptRun], |_| true),
+            action if action.writes() => self.may(&[Verb::CacheWrite], name),
+            _ => self.may(&[Verb::CacheRead], name),
+        }
+    }
+
     fn may_some_under(self, verbs: &[Verb], asked: &[u8]) -> bool {
         self.has(verbs, |prefix| prefix.iter().zip(asked).all(|(a, b)| a == b))
     }
@@ -122,6 +133,11 @@ impl<'p> Subject<'p> {
                 self.may_apply(it.ops)
                     && (it.conditions.is_empty() || self.may(&[Verb::CacheRead], name))
             }
+            Request::Cache(
+                C::CacheCommands(CacheCommands { steps, .. })
+                | C::CacheQueries(CacheQueries { steps, .. })
+                | C::CacheScripts(CacheScripts { steps, .. }),
+            ) => steps::each(steps).all(|step| step.is_ok_and(|it| self.may_take(&it))),
             Request::Cache(C::CacheHold(it)) => {
                 self.may(&[Verb::CacheRead, Verb::CacheWrite], name) && self.may_apply(it.ops)
             }

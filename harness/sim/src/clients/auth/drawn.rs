@@ -4,6 +4,7 @@
 use crate::workload::auth::{HELD, INTRUDER, Id, LEAVES, Names, SCRIPTS, body_of};
 use crate::workload::lists::push;
 use wire::cache::ops::Op;
+use wire::cache::steps::{Action, Key, Step};
 use wire::message::*;
 use wire::queues::{Draft, Receipt, Row};
 use wire::random::Random;
@@ -17,6 +18,8 @@ const GUARDED: [Kind; 4] = [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, 
 const BATCHED: [Kind; 5] =
     [CachePut::KIND, CacheCheck::KIND, QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND];
 const KEYED: [Kind; 4] = [CachePut::KIND, CacheAppend::KIND, CacheBatch::KIND, LockGuarded::KIND];
+
+const EARLY: [Kind; 3] = [CacheExecute::KIND, CacheCommands::KIND, CacheScripts::KIND];
 
 /// The inputs from which a random request is generated.
 pub(super) struct Recipe<'a> {
@@ -84,6 +87,14 @@ impl Recipe<'_> {
                     push(&mut rows, rng.bool(), key, ops[rng.usize(..ops.len())]);
                 }
             }
+            CacheCommands::KIND | CacheQueries::KIND | CacheScripts::KIND => {
+                let actions = [Action::Get, Action::Ttl, Action::Delete, Action::Append(b"1")];
+                let count = if kind == CacheQueries::KIND { 2 } else { actions.len() };
+                for (at, key) in [name, &other].into_iter().enumerate() {
+                    let step = Step::joined(Key::named(key), actions[rng.usize(..count)]);
+                    Step { joins: at > 0 && rng.bool(), ..step }.write(&mut rows);
+                }
+            }
             QueueSettle::KIND => Receipt { id: 1, number: 1 }.write(&mut rows),
             _ => Draft::of(b"m").write(&mut rows),
         }
@@ -112,9 +123,9 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
         match field {
             "kind" => self.inner.0.into(),
-            // The model has no conditions, so the request is for an epoch that never comes.
-            "epoch" if self.kind == CacheExecute::KIND => max,
-            "after" if self.kind == CacheExecute::KIND => min,
+            // The model has no conditions or steps, so the request is for an epoch that never comes.
+            "epoch" if EARLY.contains(&self.kind) => max,
+            "after" if EARLY.contains(&self.kind) => min,
             "fence" if self.rng.bool() => self.recipe.fence,
             "cursor" if self.kind == CacheWatch::KIND => self.rng.u64(..=1),
             "id" | "fence" | "cursor" | "owner" | "at_least" | "bytes_max" => min,
@@ -143,7 +154,7 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
             "lock" => self.name,
             "prefix" => &self.name[..namespace.len() + self.rng.usize(..2)],
             "namespace" => namespace,
-            "request" | "writes" | "ops" | "more" | "drafts" | "receipts" => self.rows,
+            "request" | "writes" | "ops" | "steps" | "more" | "drafts" | "receipts" => self.rows,
             "conditions" if self.rng.bool() => b"\0\0\xff\xff\xff\xff",
             "conditions" | "group" | "tag" | "zone" | "policy" | "quota" => b"",
             _ => b"1",

@@ -1,25 +1,23 @@
 //! Transactions on accounts whose sum is always zero. Each also increments a counter, as pipelines
 //! do.
 //!
-//! A large transaction changes all accounts under a hold. A small one changes two, if neither has
-//! changed since it read them. Some small ones come from a gateway of 0.3.0, which knows neither
-//! epochs nor holds, and always uses the spread layout.
+//! They are staged, as on a gateway thread. A large transaction changes all accounts under a hold. A
+//! small one changes two, if neither has changed since it read them. Some small ones come from a
+//! gateway of 0.3.0, which knows neither epochs nor holds, and always uses the spread layout.
 
-use super::tasks::{Client, Runner};
+use super::staging::Gateway;
+use super::tasks::Runner;
 use super::wires::{CALLER_CONNECTIONS, Network};
 use super::{Shared, View};
 use crate::workload::names::REDIS_DATABASE;
-use bytes::Bytes;
 use engine::time::{Duration, Time};
-use resp::held::Group;
-use resp::{Command, Context, Overlay, Part, Reply, Shards, Spec, Stored};
-use wire::Call;
+use resp::staged::Support;
+use resp::{Command, Context, Plan, Reply, Spec, errors};
 use wire::bytes::Reader;
-use wire::cache::ops::{Keyed, from_receipt, parse_integer};
+use wire::cache::ops::parse_integer;
 use wire::cache::redis::Epoch;
-use wire::cache::{Fetched, put_key};
-use wire::message::{CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheRequest};
-use wire::queues::{Receipt, Row};
+use wire::cache::steps::Step;
+use wire::cache::steps::results::{Row, Status};
 
 pub(super) const COUNTER: &str = "{bank}count";
 
@@ -31,7 +29,6 @@ enum Done {
     Large(i64, i64),
     /// The counter.
     Small(i64),
-    Conflict,
 }
 
 /// A gateway that runs one transaction at a time.
@@ -100,35 +97,80 @@ impl Teller {
                 shared.cells.add("small transaction", "committed");
                 shared.counter.on_increment(self.floor, count)?;
             }
-            Ok(Done::Conflict) => shared.cells.add("small transaction", "in conflict"),
             Err(_) => self.view.refresh(),
         }
         Ok(())
     }
 
     fn start(&mut self, shared: &mut Shared) {
-        let (client, epoch, accounts, rng) =
-            (self.runner.client.clone(), self.view.epoch, self.accounts, &mut shared.rng);
         self.floor = shared.counter.floor();
+        let client = self.runner.client.clone();
+        let gateway = Gateway { client, support: shared.support, epoch: self.view.epoch };
+
+        let accounts = self.accounts;
+        let rng = &mut shared.rng;
         let pair = [rng.usize(..2), accounts - 1 - rng.usize(..2)];
         match rng.u32(..7) {
-            0 => self.runner.start(audit(client, epoch, accounts)),
-            1 => self.runner.start(pay_all(client, epoch, accounts, rng.usize(..accounts))),
-            2 => self.runner.start(pay_one(client, None, pair)),
-            _ => self.runner.start(pay_one(client, Some(epoch), pair)),
+            0 => self.runner.start(audit(gateway, accounts)),
+            1 => self.runner.start(pay_all(gateway, accounts, rng.usize(..accounts))),
+            2 => {
+                let old = Gateway { support: Support::Lists, epoch: Epoch::FIRST, ..gateway };
+                self.runner.start(pay_one(old, pair));
+            }
+            _ => self.runner.start(pay_one(gateway, pair)),
         }
     }
 }
 
-fn part(epoch: Epoch, line: &str) -> Part {
-    let (words, context) = (
-        Vec::from_iter(line.split(' ').map(|it| Bytes::copy_from_slice(it.as_bytes()))),
-        Context { database: REDIS_DATABASE, layout: epoch.layout(), now_us: 0 },
-    );
-    match Spec::of(&words).and_then(|it| it.parse(&words, context)) {
-        Ok(Command::Data(mut data)) => data.parts.remove(0),
-        other => panic!("{line} is {other:?}"),
+async fn audit(gateway: Gateway, accounts: usize) -> Result<Done, Reply> {
+    let lines = (0..accounts).map(|at| format!("GET {{bank}}{at}"));
+    Ok(Done::Audit(transact(&gateway, lines).await?.iter().sum()))
+}
+
+async fn pay_all(gateway: Gateway, accounts: usize, payer: usize) -> Result<Done, Reply> {
+    let amounts = (0..accounts).map(|at| (at, if at == payer { 1 - accounts as i64 } else { 1 }));
+    let numbers = transact(&gateway, payments(amounts)).await?;
+    Ok(Done::Large(numbers[..accounts].iter().sum(), numbers[accounts]))
+}
+
+async fn pay_one(gateway: Gateway, accounts: [usize; 2]) -> Result<Done, Reply> {
+    // The read keeps the payments from being sent as plain writes.
+    let lines = payments(accounts.into_iter().zip([7, -7])).chain([format!("GET {COUNTER}")]);
+    Ok(Done::Small(transact(&gateway, lines).await?[3]))
+}
+
+/// The commands that add amounts to accounts, and then increment the counter.
+fn payments(amounts: impl Iterator<Item = (usize, i64)>) -> impl Iterator<Item = String> {
+    let lines = amounts.map(|(at, amount)| format!("INCRBY {{bank}}{at} {amount}"));
+    lines.chain([format!("INCR {COUNTER}")])
+}
+
+/// Runs commands as one group, and returns their replies as numbers.
+async fn transact(
+    gateway: &Gateway,
+    lines: impl Iterator<Item = String>,
+) -> Result<Vec<i64>, Reply> {
+    let mut plan = Plan::default();
+    plan.reset(Context { database: REDIS_DATABASE, layout: gateway.epoch.layout(), now_us: 0 });
+    let shapes = Vec::from_iter(lines.map(|line| {
+        let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        match Spec::of(&words).and_then(|spec| spec.parse(&words, &mut plan)) {
+            Ok(Command::Data(shape)) => shape,
+            other => panic!("{line} is {other:?}"),
+        }
+    }));
+
+    let mut steps = Vec::new();
+    for (at, step) in plan.steps().enumerate() {
+        Step { joins: at > 0, ..step }.write(&mut steps);
     }
+
+    let rows = gateway.run(&steps, &[]).await?;
+    let Some(Ok(Row { status: Status::Done, results })) = Row::each(&rows).next() else {
+        return Err(errors::CONTENDED);
+    };
+    let mut results = Reader::new(results);
+    Ok(shapes.into_iter().map(|shape| number(&shape.reply(&mut results))).collect())
 }
 
 fn number(reply: &Reply) -> i64 {
@@ -138,90 +180,4 @@ fn number(reply: &Reply) -> i64 {
         Reply::Bulk(it) => parse_integer(it).expect("an account has a number"),
         other => panic!("{other:?} is not a number"),
     }
-}
-
-fn name(part: &Part) -> &Bytes {
-    part.keys()[0].name()
-}
-
-/// The parts that add amounts to accounts, and then increment the counter.
-fn payments(epoch: Epoch, amounts: impl Iterator<Item = (usize, i64)>) -> Vec<Part> {
-    let lines = amounts.map(|(at, amount)| format!("INCRBY {{bank}}{at} {amount}"));
-    lines.chain([format!("INCR {COUNTER}")]).map(|it| part(epoch, &it)).collect()
-}
-
-async fn audit(client: Client, epoch: Epoch, accounts: usize) -> Result<Done, Reply> {
-    let parts = Vec::from_iter((0..accounts).map(|at| part(epoch, &format!("GET {{bank}}{at}"))));
-    let group = Group { shards: &client, epoch, name: name(&parts[0]), reserve: &|_| Ok(()) };
-    Ok(Done::Audit(group.read(&Vec::from_iter(&parts)).await?.iter().map(number).sum()))
-}
-
-async fn pay_all(
-    client: Client,
-    epoch: Epoch,
-    accounts: usize,
-    payer: usize,
-) -> Result<Done, Reply> {
-    let parts = payments(
-        epoch,
-        (0..accounts).map(|at| (at, if at == payer { 1 - accounts as i64 } else { 1 })),
-    );
-    let group = Group { shards: &client, epoch, name: name(&parts[0]), reserve: &|_| Ok(()) };
-    let run = async |mut overlay: Overlay, _| {
-        let numbers = Vec::from_iter(parts.iter().map(|it| number(&it.run(&mut overlay))));
-        Ok((overlay, Done::Large(numbers[..accounts].iter().sum(), numbers[accounts])))
-    };
-    group.transact(parts.iter().map(name), run).await
-}
-
-/// `epoch` is `None` for a gateway of 0.3.0.
-async fn pay_one(
-    client: Client,
-    epoch: Option<Epoch>,
-    accounts: [usize; 2],
-) -> Result<Done, Reply> {
-    let parts = payments(epoch.unwrap_or(Epoch::FIRST), accounts.into_iter().zip([7, -7]));
-    let key = &name(&parts[0])[..];
-    let mut more = Vec::new();
-    parts[1..].iter().for_each(|it| put_key(&mut more, name(it)));
-    let fetch = match epoch {
-        Some(Epoch(epoch)) => {
-            CacheRequest::CacheFetchIn(CacheFetchIn { epoch, hold: 0, key, more: &more })
-        }
-        None => CacheRequest::CacheFetch(CacheFetch { key, more: &more }),
-    };
-    let (mark, rows) = client.request(None, fetch).await?;
-
-    let mut from = Reader::new(&rows);
-    let mut overlay = Overlay::from_iter(parts.iter().map(|part| {
-        let Fetched { version, left_ms, value } =
-            Fetched::read(&mut from).expect("each key has a row");
-        (name(part).clone(), Stored { version, left_ms, value: rows.slice_ref(value) })
-    }));
-    let numbers = Vec::from_iter(parts.iter().map(|it| number(&it.run(&mut overlay))));
-
-    let mut ops = Vec::new();
-    overlay
-        .commit(mark)
-        .into_iter()
-        .enumerate()
-        .for_each(|(at, (key, op))| Keyed { joins: at > 0, key, op }.write(&mut ops));
-
-    let call = Call::NONE;
-    let ops = &ops[..];
-    let commit = match epoch {
-        Some(Epoch(epoch)) => CacheRequest::CacheExecute(CacheExecute {
-            call,
-            epoch,
-            after: 0,
-            name: key,
-            ops,
-            conditions: &[],
-        }),
-        None => CacheRequest::CacheApply(CacheApply { call, name: key, ops }),
-    };
-    let (_, rows) = client.request(None, commit).await?;
-
-    let is_applied = Receipt::each(&rows).flatten().filter_map(from_receipt).all(|it| it.is_ok());
-    Ok(if is_applied { Done::Small(numbers[2]) } else { Done::Conflict })
 }

@@ -2,34 +2,70 @@
 
 use super::Shared;
 use super::bank::COUNTER;
-use bytes::Bytes;
+use crate::workload::names::REDIS_DATABASE;
 use engine::time::{Duration, Time};
-use resp::shortcut::{Case, Operand, Template};
-use resp::{Reply, Shortcut};
-use std::cmp::Ordering;
+use resp::{Protocol, Reply};
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::str::Lines;
 use wire::cache::redis::Epoch;
 
 /// The TTL of a lock, in milliseconds. It outlasts a run.
 const LOCK_MS: i64 = 600_000;
-const RELEASE: &str = "release";
+/// The number of accounts between which callers transfer. Their sum is always zero.
+const ACCOUNTS: usize = 3;
 
-/// A reply as text, such as `OK`, `7` or `nil`.
+/// A script that has a shortcut.
+const RELEASE: &str =
+    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
+/// Scripts that read and then write, so that a missed conflict loses an update. They use the keys
+/// in `ARGV` without declaring them.
+const ADD: &str = "local sum = (redis.call('get', KEYS[1]) or 0) + ARGV[1]
+    redis.call('set', KEYS[1], sum)
+    return sum";
+const TRANSFER: &str = "redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) - ARGV[2])
+    redis.call('set', ARGV[1], (redis.call('get', ARGV[1]) or 0) + ARGV[2])
+    return 0";
+const SUM: &str = "local sum = redis.call('get', KEYS[1]) or 0
+    for _, key in ipairs(ARGV) do sum = sum + (redis.call('get', key) or 0) end
+    return sum + 0";
+
+/// A reply as text, such as `OK`, `7` or `nil`. An array's elements are separated by spaces.
+#[derive(PartialEq, Eq)]
 pub(super) enum Answer {
     Done(String),
     NotApplied,
     Unknown,
 }
 
+/// The way in which a command is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Way {
+    Plain,
+    Script,
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Command {
+    /// A command that must be accepted.
+    Select,
+    Multi,
+    Queued(usize, i64),
+
     Set(usize, i64),
-    Add(usize, i64),
+    Add(usize, i64, Way),
     Get(usize),
     Delete(usize),
-    /// Increments the bank's counter, whose floor was this.
-    Count(i64),
+    SetAll(i64),
+    GetAll,
+
+    /// Increments or reads the bank's counter, whose floor was this.
+    Count(i64, Way),
+    ReadCount(i64, Way),
+    /// Moves an amount from an account to the next one, in a script.
+    Transfer(usize, i64),
+    Exec,
+    Audit(Way),
+
     Take,
     /// Releases the lock, with the caller's token or with another.
     Release(bool),
@@ -47,33 +83,33 @@ pub(super) struct Caller {
     held: Option<(Epoch, Time)>,
     pending: VecDeque<Command>,
     is_unsure: bool,
+    has_selected: bool,
     next_at: Time,
     /// The time of its last reply that was not an error.
     pub answered_at: Time,
 }
 
-/// The script that deletes a key if it has a given value.
-pub(super) fn release_script() -> front::Script {
-    let reply = |case, number| (case, Some(Reply::Integer(number)));
-    let replies = vec![
-        reply(Case::Absent, 0),
-        reply(Case::Present(false, Ordering::Equal), 0),
-        reply(Case::Present(true, Ordering::Equal), 1),
-    ];
-    let write = Template { name: b"del".into(), operand: None };
-    let shortcut = Shortcut {
-        arguments: 1,
-        numbers: Vec::new(),
-        count: None,
-        expected: Some(Operand::Argument(0)),
-        write,
-        limit: None,
-        replies,
-    };
-    front::Script {
-        digest: RELEASE.as_bytes().into(),
-        source: Box::default(),
-        shortcut: Arc::new(shortcut),
+impl Answer {
+    /// Decodes the next reply.
+    pub fn read(lines: &mut Lines<'_>) -> Option<Answer> {
+        Some(match lines.next()?.split_at(1) {
+            ("-", text) if text.starts_with("TIMEOUT") || text.contains("only some") => {
+                Answer::Unknown
+            }
+            ("-", text) if text.starts_with("ERR") => panic!("a valid command got {text}"),
+            ("-", _) => Answer::NotApplied,
+            ("$", "-1") => Answer::Done("nil".into()),
+            ("$", _) => Answer::Done(lines.next()?.into()),
+            ("*", count) => {
+                let element = |_| match Answer::read(lines) {
+                    Some(Answer::Done(text)) => text,
+                    _ => panic!("an array has an error"),
+                };
+                let count: usize = count.parse().expect("no caller watches keys");
+                Answer::Done(Vec::from_iter((0..count).map(element)).join(" "))
+            }
+            (_, text) => Answer::Done(text.into()),
+        })
     }
 }
 
@@ -88,14 +124,10 @@ impl Caller {
             held,
             pending,
             is_unsure,
+            has_selected: false,
             next_at: Time::ZERO,
             answered_at: Time::ZERO,
         }
-    }
-
-    /// The number of commands that await a reply.
-    pub fn pending(&self) -> usize {
-        self.pending.len()
     }
 
     /// Returns the next commands, encoded. A caller with its own keys does not wait for earlier
@@ -114,16 +146,19 @@ impl Caller {
         }
         self.next_at =
             now + Duration::from_millis(shared.rng.u64(..if self.locks { 200 } else { 15 }));
-        let count = if self.locks { 1 } else { shared.rng.usize(1..5) };
+
+        let mut commands = Vec::from_iter((!self.has_selected).then_some(Command::Select));
+        self.has_selected = true;
+        if self.locks {
+            commands.push(self.draw_for_lock(now, shared));
+        } else {
+            (0..shared.rng.usize(1..5)).for_each(|_| draw(shared, &mut commands));
+        }
+
         let mut out = Vec::new();
-        for _ in 0..count {
-            let command = if self.locks { self.draw_for_lock(now, shared) } else { draw(shared) };
-            let words = self
-                .line(command)
-                .split(' ')
-                .map(|it| Reply::Bulk(Bytes::copy_from_slice(it.as_bytes())))
-                .collect();
-            Reply::Array(words).encode(resp::Protocol::Resp2, &mut out);
+        for command in commands {
+            let words = self.words(command).into_iter().map(Reply::bulk).collect();
+            Reply::Array(words).encode(Protocol::Resp2, &mut out);
             self.pending.push_back(command);
         }
         out
@@ -143,23 +178,49 @@ impl Caller {
         }
     }
 
-    fn line(&self, command: Command) -> String {
+    fn words(&self, command: Command) -> Vec<String> {
         let Caller { id, generation, .. } = self;
         // In the spread layout, the third key may be in another shard.
         let key =
             |at: usize| format!("{{{}}}{id}.{generation}.{at}", ["bank", "bank", "other"][at]);
-        match command {
-            Command::Set(at, value) => format!("SET {} {value}", key(at)),
-            Command::Add(at, amount) => format!("INCRBY {} {amount}", key(at)),
-            Command::Get(at) => format!("GET {}", key(at)),
-            Command::Delete(at) => format!("DEL {}", key(at)),
-            Command::Count(_) => format!("INCR {COUNTER}"),
-            Command::Take => format!("SET lock{generation} {id} NX PX {LOCK_MS}"),
-            Command::Release(is_own) => {
-                format!("EVALSHA {RELEASE} 1 lock{generation} {}", if is_own { *id } else { 99 })
+        let account = |at: usize| format!("{{bank}}account{}", at % ACCOUNTS);
+        let accounts = Vec::from_iter((0..ACCOUNTS).map(account)).join(" ");
+
+        let (script, line) = match command {
+            Command::Select => (None, format!("SELECT {REDIS_DATABASE}")),
+            Command::Multi => (None, "MULTI".into()),
+            Command::Queued(at, amount) => (None, format!("INCRBY {} {amount}", account(at))),
+            Command::Exec => (None, "EXEC".into()),
+
+            Command::Set(at, value) => (None, format!("SET {} {value}", key(at))),
+            Command::Add(at, amount, Way::Plain) => (None, format!("INCRBY {} {amount}", key(at))),
+            Command::Add(at, amount, Way::Script) => (Some(ADD), format!("{} {amount}", key(at))),
+            Command::Get(at) => (None, format!("GET {}", key(at))),
+            Command::Delete(at) => (None, format!("DEL {}", key(at))),
+            Command::SetAll(it) => {
+                (None, format!("MSET {} {it} {} {it} {} {it}", key(0), key(2), key(1)))
             }
-            Command::Ttl => format!("PTTL lock{generation}"),
-        }
+            Command::GetAll => (None, format!("MGET {} {} {}", key(0), key(1), key(2))),
+
+            Command::Count(_, Way::Plain) => (None, format!("INCR {COUNTER}")),
+            Command::Count(_, Way::Script) => (Some(ADD), format!("{COUNTER} 1")),
+            Command::ReadCount(_, Way::Plain) => (None, format!("GET {COUNTER}")),
+            Command::ReadCount(_, Way::Script) => (Some(SUM), COUNTER.into()),
+            Command::Transfer(at, amount) => {
+                (Some(TRANSFER), format!("{} {} {amount}", account(at), account(at + 1)))
+            }
+            Command::Audit(Way::Plain) => (None, format!("MGET {accounts}")),
+            Command::Audit(Way::Script) => (Some(SUM), accounts),
+
+            Command::Take => (None, format!("SET lock{generation} {id} NX PX {LOCK_MS}")),
+            Command::Release(is_own) => {
+                (Some(RELEASE), format!("lock{generation} {}", if is_own { *id } else { 99 }))
+            }
+            Command::Ttl => (None, format!("PTTL lock{generation}")),
+        };
+
+        let call = script.into_iter().flat_map(|source| ["EVAL", source, "1"]);
+        call.chain(line.split(' ')).map(String::from).collect()
     }
 
     /// Checks the reply to the oldest pending command, which a front of `epoch` has answered.
@@ -186,10 +247,26 @@ impl Caller {
                 return Ok(());
             }
         };
-        (self.answered_at, shared.operations) = (now, shared.operations + 1);
+        if !matches!(command, Command::Select | Command::Multi | Command::Queued(..)) {
+            self.answered_at = now;
+            shared.operations += 1;
+        }
+
+        let sum = || text.split(' ').filter_map(|it| it.parse::<i64>().ok()).sum::<i64>();
         let is_right = match command {
-            Command::Count(floor) => {
-                return shared.counter.on_increment(floor, text.parse().map_err(|_| text)?);
+            Command::Select | Command::Multi | Command::Queued(..) => true,
+            Command::Count(floor, way) => {
+                shared.cells.add("counter", &format!("incremented: {way:?}"));
+                return shared.counter.on_increment(floor, sum());
+            }
+            Command::ReadCount(floor, way) => {
+                shared.cells.add("counter", &format!("read: {way:?}"));
+                sum() >= floor
+            }
+            Command::Transfer(..) | Command::Exec => true,
+            Command::Audit(way) => {
+                shared.cells.add("transfers", &format!("audited: {way:?}"));
+                sum() == 0
             }
             _ if self.locks => {
                 self.generation != shared.lock
@@ -203,7 +280,7 @@ impl Caller {
         hold!(
             is_right,
             "`{}` was answered with {text} in {epoch:?}; values {:?}, holder {:?}",
-            self.line(command),
+            self.words(command).join(" "),
             self.values,
             shared.holder
         );
@@ -217,7 +294,12 @@ impl Caller {
                 self.values[at] = Some(value);
                 "OK".into()
             }
-            Command::Add(at, amount) => {
+            Command::SetAll(value) => {
+                self.values.fill(Some(value));
+                "OK".into()
+            }
+            Command::GetAll => [0, 1, 2].map(|at| self.expect(Command::Get(at))).join(" "),
+            Command::Add(at, amount, _) => {
                 let sum = self.values[at].unwrap_or(0) + amount;
                 self.values[at].insert(sum).to_string()
             }
@@ -255,13 +337,32 @@ impl Caller {
     }
 }
 
-fn draw(shared: &mut Shared) -> Command {
-    let (at, number) = (shared.rng.usize(..7) / 3, i64::from(shared.rng.u32(1..1_000)));
-    match shared.rng.u32(..24) {
-        0..6 => Command::Set(at, number),
-        6..20 => Command::Add(at, number),
-        20 | 21 => Command::Delete(at),
-        22 => Command::Get(at),
-        _ => Command::Count(shared.counter.floor()),
-    }
+/// Appends a random command, or a transaction.
+fn draw(shared: &mut Shared, commands: &mut Vec<Command>) {
+    let at = shared.rng.usize(..7) / 3;
+    let number = i64::from(shared.rng.u32(1..1_000));
+    let way = if shared.rng.bool() { Way::Script } else { Way::Plain };
+
+    let command = match shared.rng.u32(..64) {
+        0..12 => Command::Set(at, number),
+        12..40 => Command::Add(at, number, Way::Plain),
+        40..43 => Command::Add(at, number, Way::Script),
+        43..47 => Command::Delete(at),
+        47..50 => Command::Get(at),
+        50 => Command::SetAll(number),
+        51 => Command::GetAll,
+        52..57 => Command::Count(shared.counter.floor(), way),
+        57 | 58 => Command::ReadCount(shared.counter.floor(), way),
+        59 | 60 => Command::Transfer(at, number),
+        61 | 62 => Command::Audit(way),
+        _ => {
+            commands.extend([
+                Command::Multi,
+                Command::Queued(at, number),
+                Command::Queued(at + 1, -number),
+            ]);
+            Command::Exec
+        }
+    };
+    commands.push(command);
 }

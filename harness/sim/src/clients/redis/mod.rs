@@ -1,16 +1,19 @@
-//! The Redis port's own code, and its callers: the front, the transactions and the converter.
+//! The Redis port's own code, and its callers: the front, staged transactions and the converter.
 //!
 //! Their connections stall or break, and an operator changes the layout. The callers check that:
 //!
 //! - A pipeline takes effect in order, and a command that is reported as not applied has no effect
 //!   ([callers]).
 //! - A lock has one holder, and keeps its token and its TTL across conversions ([callers]).
-//! - No transaction sees a part of another, and none overwrites an increment ([bank]).
+//! - No transaction or script sees a part of another, reads a stale counter, or overwrites an
+//!   increment ([callers], [bank]).
 
 mod bank;
 mod callers;
 mod converter;
+pub(crate) mod interpreter;
 mod port;
+mod staging;
 mod tasks;
 pub(crate) mod wires;
 
@@ -21,6 +24,7 @@ use converter::Converter;
 use engine::machine::meta::Meta;
 use engine::time::{Duration, Time};
 use port::Port;
+use resp::staged::Support;
 use std::collections::BTreeSet;
 use wire::cache::redis::{Epoch, Phase};
 use wire::cluster::Change;
@@ -43,6 +47,8 @@ pub(crate) struct Shared {
     pub operations: u64,
     /// The newest epoch on any node.
     pub epoch: Epoch,
+    /// The requests of the newest feature level on any node.
+    support: Support,
     counter: Counter,
     /// The number of the lock in use, and the caller that is known to hold it.
     lock: u64,
@@ -66,10 +72,14 @@ impl RedisPorts {
     /// `accounts` is the number of keys that a large transaction changes.
     pub fn new(rng: Random, accounts: usize) -> RedisPorts {
         let (cells, operations, epoch, counter, lock, holder, rests) = Default::default();
-        let mut shared = Shared { rng, cells, operations, epoch, counter, lock, holder, rests };
+        let support = Support::Holds;
+        let mut shared =
+            Shared { rng, cells, operations, epoch, support, counter, lock, holder, rests };
 
-        let port =
-            |first: usize| Port::new((0..3).map(|at| Caller::new(first + at, at == 0)).collect());
+        let port = |first: usize| {
+            let callers = (0..3).map(|at| Caller::new(first + at, at == 0));
+            Port::new(callers.collect(), &mut shared.rng)
+        };
         let ports = [0, 3].map(port).into();
         let tellers = (0..2).map(|_| Teller::new(accounts, &mut shared)).collect();
         let converters = (0..2).map(|_| Converter::new(&mut shared)).collect();
@@ -91,6 +101,9 @@ impl RedisPorts {
         let before = self.shared.epoch;
         let epoch = metas.iter().map(|meta| meta.resp_layout().epoch).fold(before, Epoch::max);
         self.shared.epoch = epoch;
+        if metas.iter().any(|meta| meta.level().rules().steps) {
+            self.shared.support = Support::Steps;
+        }
 
         let cells = &mut self.shared.cells;
         match (before.phase(), epoch.phase()) {

@@ -1,133 +1,204 @@
-//! One node's Redis port: its fronts, and the connections of its callers.
-//!
-//! The general path is not simulated. A connection that has left its front joins the newest one
-//! with its unanswered input.
+//! One node's Redis port: its front, the connections of its callers, and the gateway thread that
+//! runs the front's emulations.
 
-use super::callers::{Answer, Caller, release_script};
+use super::callers::{Answer, Caller};
+use super::staging::Gateway;
+use super::tasks::Runner;
 use super::wires::{CALLER_CONNECTIONS, Network, Wires, settings};
 use super::{Shared, View};
-use crate::workload::names::REDIS_DATABASE;
+use bytes::Bytes;
 use client::core::Moment;
 use engine::time::{Duration, Time};
-use front::{Front, Id, Profile};
-use std::mem::take;
-use wire::cache::redis::Epoch;
+use front::{Connection, Emulation, Errand, Finished, Front, Id, Login, Setup, Ticket};
+use futures_lite::future::or;
+use lua::Script;
+use resp::staged::Support;
+use resp::{Reply, Shards, Spec, errors};
+use std::collections::{BTreeMap, VecDeque};
+use wire::auth::PrincipalId;
+use wire::random::Random;
 
 pub(super) struct Port {
     view: View,
-    /// The fronts that have connections, and the newest. A connection's data is its caller's index.
-    fronts: Vec<(Epoch, Front<usize>, Wires)>,
+    /// The time before which the node does not know that the shards run steps.
+    upgrades_at: Time,
+    front: Front<Guest, ()>,
+    /// The connections of each tenant, by its number.
+    wires: BTreeMap<u64, Wires>,
+    gateway: Runner<(Ticket, Result<Vec<u8>, Reply>)>,
+    /// The emulations that wait for the gateway to learn the topology.
+    emulations: VecDeque<Emulation>,
     pub callers: Vec<Caller>,
-    places: Vec<Place>,
+    connections: Vec<Id>,
 }
 
-enum Place {
-    Front(Epoch, Id),
-    /// The connection waits with its input until this time.
-    Waiting(Time, Vec<u8>),
+/// The node's data for a connection.
+struct Guest {
+    caller: usize,
+    scripts: Vec<Script>,
 }
 
 impl Port {
-    pub fn new(callers: Vec<Caller>) -> Port {
-        let places = callers.iter().map(|_| Place::Waiting(Time::ZERO, Vec::new())).collect();
-        Port { view: View::default(), fronts: Vec::new(), callers, places }
+    pub fn new(callers: Vec<Caller>, rng: &mut Random) -> Port {
+        let mut seeds = Random::new(rng.u64(..));
+        let setup = Setup {
+            retry_for: Duration::from_millis(rng.u64(500..4_000)),
+            tenants_max: 1,
+            local_node: Some(rng.u32(1..=3)),
+            settings: Box::new(move || settings(&mut seeds)),
+        };
+
+        let mut front = Front::new(front::View::default(), setup);
+        let adopt =
+            |caller| front.adopt(Connection::new(Guest { caller, scripts: Vec::new() }, false));
+        let connections = (0..callers.len()).map(adopt).collect();
+        let upgrades_after = if rng.u32(..4) == 0 { rng.u64(..6_000) } else { 0 };
+        Port {
+            view: View::default(),
+            upgrades_at: Time::ZERO + Duration::from_millis(upgrades_after),
+            front,
+            wires: BTreeMap::new(),
+            gateway: Runner::new(rng, CALLER_CONNECTIONS),
+            emulations: VecDeque::new(),
+            callers,
+            connections,
+        }
     }
 
     pub fn step(&mut self, network: &mut Network, shared: &mut Shared) -> Result<(), String> {
-        let (now, epoch) = (network.now, self.view.follow(network.now, shared));
-        for (.., mut wires) in self.fronts.extract_if(.., |it| it.0 != epoch && it.1.is_empty()) {
-            wires.close(network);
+        let now = network.now;
+        let epoch = self.view.follow(now, shared);
+        let support = if now < self.upgrades_at { Support::Holds } else { shared.support };
+        let refusal = (!epoch.is_serving()).then_some(errors::CONVERTING);
+        self.front.view = front::View { epoch, support, refusal };
+
+        for at in 0..self.callers.len() {
+            self.feed(now, at, shared);
         }
-        if epoch.is_serving() && self.fronts.iter().all(|it| it.0 != epoch) {
-            let retry_for = Duration::from_millis(shared.rng.u64(500..4_000));
-            let mut front = Front::new(Moment(now.0), settings(&mut shared.rng), epoch, retry_for);
-            front.local_node = Some(shared.rng.u32(1..=3));
-            self.fronts.push((epoch, front, Wires::new(shared.rng.u64(..), CALLER_CONNECTIONS)));
-        }
-        (0..self.callers.len()).for_each(|at| self.feed(now, at, shared));
-        for at in 0..self.fronts.len() {
-            let (of, front, wires) = &mut self.fronts[at];
-            if *of != epoch {
-                front.ids().into_iter().for_each(|id| front.dismiss(id));
-            }
-            front.turn(Moment(now.0));
-            for (link, header, body) in wires.exchange(network, &mut front.core) {
-                front.on_frame(Moment(now.0), link, &header, &body);
-            }
-            self.deliver(now, at, shared)?;
-        }
-        Ok(())
+        self.front.turn(Moment(now.0), 0);
+        self.run_errands(now);
+        self.run_emulations(network, shared);
+        self.exchange(network, shared);
+        self.deliver(now, shared)
     }
 
-    /// Passes a caller's new commands to its connection.
+    /// Passes a caller's new commands to its connection, in two pieces.
     fn feed(&mut self, now: Time, at: usize, shared: &mut Shared) {
         let bytes = self.callers[at].send(now, shared);
-        let wanted =
-            if let Place::Front(epoch, _) = self.places[at] { epoch } else { self.view.epoch };
-        match (&mut self.places[at], self.fronts.iter_mut().find(|it| it.0 == wanted)) {
-            (Place::Front(_, id), front) => {
-                let (front, (head, tail)) = (
-                    &mut front.expect("it has a connection").1,
-                    bytes.split_at(shared.rng.usize(..=bytes.len())),
-                );
-                front.on_input(*id, head);
-                front.turn(Moment(now.0));
-                front.on_input(*id, tail);
-            }
-            (Place::Waiting(until, input), Some((epoch, front, _))) if *until <= now => {
-                let profile = Profile {
-                    database: REDIS_DATABASE,
-                    scripts: vec![release_script()],
-                    ..Profile::default()
-                };
-                self.places[at] =
-                    Place::Front(*epoch, front.adopt(profile, [take(input), bytes].concat(), at));
-            }
-            (Place::Waiting(_, input), _) => input.extend(bytes),
+        if bytes.is_empty() {
+            return;
+        }
+
+        let id = self.connections[at];
+        let (head, tail) = bytes.split_at(shared.rng.usize(..=bytes.len()));
+        self.front.wake(id).expect("it stays").on_input(head);
+        self.front.turn(Moment(now.0), 0);
+
+        // The rights of any caller may change.
+        let connection = self.front.wake(id).expect("it stays");
+        connection.on_input(tail);
+        if shared.rng.u32(..100) == 0 {
+            connection.forget_login();
         }
     }
 
-    /// Passes the replies of a front to their callers, and takes out the connections that have
-    /// left.
-    fn deliver(&mut self, now: Time, at: usize, shared: &mut Shared) -> Result<(), String> {
-        let (epoch, front, _) = &mut self.fronts[at];
-        while let Some(id) = front.next_changed() {
-            let connection = front.connection(id);
-            let caller = &mut self.callers[connection.guest];
-            let output = String::from_utf8(take(&mut connection.output)).expect("replies are text");
-            answers(&output).try_for_each(|it| caller.on_answer(now, *epoch, it, shared))?;
-            if !connection.has_left() {
-                continue;
+    fn run_errands(&mut self, now: Time) {
+        while let Some((id, errand)) = self.front.next_errand() {
+            assert_eq!(errand, Errand::Authorize, "the callers need no other errand");
+            let login = Some(Login { principal: PrincipalId::ANONYMOUS, rights: None });
+            let finished = Finished { reply: Reply::OK, login, is_restricted: false };
+            self.front.wake(id).expect("it stays").on_errand_finished(Moment(now.0), finished);
+        }
+    }
+
+    fn run_emulations(&mut self, network: &mut Network, shared: &mut Shared) {
+        self.emulations.extend(std::iter::from_fn(|| self.front.next_emulation()));
+        while self.gateway.knows_cluster()
+            && let Some(emulation) = self.emulations.pop_front()
+        {
+            shared.cells.add("pipeline", "emulated");
+            let client = self.gateway.client.clone();
+            let gateway =
+                Gateway { client, support: self.front.view.support, epoch: emulation.epoch };
+            self.gateway
+                .start(async move { (emulation.ticket, emulate(&gateway, &emulation).await) });
+        }
+
+        if let Some((ticket, rows)) = self.gateway.step(network) {
+            self.front.on_emulated(Moment(network.now.0), ticket, rows);
+        }
+    }
+
+    /// Moves the frames of the front's tenants.
+    fn exchange(&mut self, network: &mut Network, shared: &mut Shared) {
+        let now = Moment(network.now.0);
+        for at in 0..self.front.tenant_slots() {
+            let Some(tenant) = self.front.tenant(at) else { continue };
+            let new_wires = || Wires::new(shared.rng.u64(..), CALLER_CONNECTIONS);
+            let wires = self.wires.entry(tenant.number).or_insert_with(new_wires);
+            for (link, header, body) in wires.exchange(network, &mut tenant.core) {
+                self.front.on_frame(now, at, link, &header, &body);
             }
-            let (has_timed_out, (guest, mut input)) = (connection.has_timed_out, front.remove(id));
-            if has_timed_out {
-                input.clear();
-                (0..caller.pending())
-                    .try_for_each(|_| caller.on_answer(now, *epoch, Answer::NotApplied, shared))?;
+        }
+    }
+
+    /// Passes the front's replies to their callers.
+    fn deliver(&mut self, now: Time, shared: &mut Shared) -> Result<(), String> {
+        let epoch = self.front.view.epoch;
+        let is_outdated = shared.epoch.is_serving() && shared.epoch.layout() != epoch.layout();
+
+        while let Some(id) = self.front.next_changed() {
+            let connection = self.front.connection(id).expect("it stays");
+            let caller = &mut self.callers[connection.guest.caller];
+            let mut output = Vec::new();
+            connection.take_output(Moment(now.0), usize::MAX, |it| output = std::mem::take(it));
+
+            let output = String::from_utf8(output).expect("replies are text");
+            let mut lines = output.lines();
+            while let Some(answer) = Answer::read(&mut lines) {
+                if is_outdated && answer == Answer::NotApplied {
+                    shared.cells.add("conversion", "unknown to a front");
+                }
+                caller.on_answer(now, epoch, answer, shared)?;
             }
-            if shared.epoch.is_serving()
-                && shared.epoch.layout() != epoch.layout()
-                && self.view.epoch == *epoch
-            {
-                shared.cells.add("conversion", "unknown to a front");
-            }
-            self.places[guest] =
-                Place::Waiting(now + Duration::from_millis(shared.rng.u64(..10)), input);
         }
         Ok(())
     }
 }
 
-/// Decodes replies that are not arrays.
-fn answers(output: &str) -> impl Iterator<Item = Answer> {
-    let mut lines = output.lines();
-    std::iter::from_fn(move || {
-        Some(match lines.next()?.split_at(1) {
-            ("-", text) if text.starts_with("TIMEOUT") => Answer::Unknown,
-            ("-", _) => Answer::NotApplied,
-            ("$", "-1") => Answer::Done("nil".into()),
-            ("$", _) => Answer::Done(lines.next()?.into()),
-            (_, text) => Answer::Done(text.into()),
+async fn emulate(gateway: &Gateway, emulation: &Emulation) -> Result<Vec<u8>, Reply> {
+    let too_late = async {
+        gateway.client.pause(emulation.limit.unwrap_or(Duration::from_hours(1))).await;
+        Err(errors::UNFINISHED)
+    };
+    or(gateway.run(&emulation.steps, &emulation.sources), too_late).await
+}
+
+impl front::Guest for Guest {
+    fn reserve(&mut self, _: usize) -> Result<(), Reply> {
+        Ok(())
+    }
+
+    fn script(&mut self, digest: &[u8]) -> Option<Script> {
+        self.scripts.iter().find(|script| script.digest() == digest).cloned()
+    }
+
+    fn learn(&mut self, source: &[u8]) -> Script {
+        let known = self.scripts.iter().find(|script| script.source() == source).cloned();
+        known.unwrap_or_else(|| {
+            self.scripts.push_mut(Script::new(Bytes::copy_from_slice(source))).clone()
         })
-    })
+    }
+
+    fn is_healthy(&self) -> bool {
+        true
+    }
+
+    fn on_selected(&mut self, _: u8) {}
+
+    fn on_denied(&mut self, denial: &str) {
+        panic!("an anonymous caller was refused: {denial}");
+    }
+
+    fn on_answered(&mut self, _: &'static Spec, _: Duration, _: bool, _: &[u8]) {}
 }

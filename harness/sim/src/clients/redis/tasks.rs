@@ -15,6 +15,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use wire::layout::Layout;
 use wire::message::CacheRequest;
 use wire::random::Random;
 use wire::{Code, Request};
@@ -23,11 +24,11 @@ const CALL_LIMIT: Duration = Duration::from_millis(1_500);
 
 type Answer = Result<(u64, Bytes), Fault>;
 
-/// A client that runs at most one task, which yields a `T`.
+/// A client that runs tasks, each of which yields a `T`.
 pub(super) struct Runner<T> {
     pub client: Client,
     wires: Wires,
-    task: Option<Pin<Box<dyn Future<Output = T>>>>,
+    tasks: Vec<Pin<Box<dyn Future<Output = T>>>>,
 }
 
 #[derive(Clone)]
@@ -54,25 +55,29 @@ impl<T> Runner<T> {
         Runner {
             client: Client(Rc::new(calls.into())),
             wires: Wires::new(rng.u64(..), indexes),
-            task: None,
+            tasks: Vec::new(),
         }
+    }
+
+    pub fn knows_cluster(&self) -> bool {
+        self.client.0.borrow().core.map().is_some()
     }
 
     /// True if the client knows the cluster, and has no task.
     pub fn is_idle(&self) -> bool {
-        self.task.is_none() && self.client.0.borrow().core.map().is_some()
+        self.tasks.is_empty() && self.knows_cluster()
     }
 
     pub fn start(&mut self, task: impl Future<Output = T> + 'static) {
-        self.task = Some(Box::pin(task));
+        self.tasks.push(Box::pin(task));
     }
 
-    /// Drops the task, as a server's crash would. Returns false if there was none.
+    /// Drops the tasks, as a server's crash would. Returns false if there was none.
     pub fn kill(&mut self) -> bool {
-        self.task.take().is_some()
+        !std::mem::take(&mut self.tasks).is_empty()
     }
 
-    /// Runs the client and its task. Returns the task's result once it has one.
+    /// Runs the client and its tasks, until one has a result. Returns that.
     pub fn step(&mut self, network: &mut Network) -> Option<T> {
         let now = Moment(network.now.0);
         {
@@ -90,13 +95,15 @@ impl<T> Runner<T> {
             }
             std::iter::from_fn(|| core.next_finished()).for_each(finish);
         }
-        let Poll::Ready(result) =
-            self.task.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        else {
-            return None;
-        };
-        self.task = None;
-        Some(result)
+
+        let context = &mut Context::from_waker(Waker::noop());
+        for at in 0..self.tasks.len() {
+            if let Poll::Ready(result) = self.tasks[at].as_mut().poll(context) {
+                drop(self.tasks.remove(at));
+                return Some(result);
+            }
+        }
+        None
     }
 }
 
@@ -106,6 +113,7 @@ fn answer(outcome: &Outcome<'_>) -> Answer {
             let (number, rows) = match reply {
                 Reply::Queue(it) => (it.cursor, it.rows),
                 Reply::Lines(it) => (it.cursor, it.rows),
+                Reply::Changes(it) => (it.cursor, it.rows),
                 Reply::Values(it) => (it.mark, it.rows),
                 Reply::Value { version, value } => (*version, *value),
                 other => panic!("no procedure asks for {other:?}"),
@@ -120,6 +128,10 @@ fn answer(outcome: &Outcome<'_>) -> Answer {
 }
 
 impl Client {
+    pub fn layout(&self) -> Layout {
+        self.0.borrow().core.shard_layout()
+    }
+
     fn submit(&self, shard: Option<u32>, request: CacheRequest<'_>) -> Pending {
         let submission = Submission {
             ask: Encoded::of(Request::Cache(request)),

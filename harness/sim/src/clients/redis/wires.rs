@@ -144,11 +144,6 @@ impl Wires {
         arrived
     }
 
-    /// Closes all connections at once.
-    pub fn close(&mut self, network: &mut Network) {
-        self.all.drain(..).for_each(|wire| network.close(wire.to, wire.conn));
-    }
-
     /// Opens and closes the connections that the core asks for, and queues what it sends.
     fn take_output<A: ShardRequest>(&mut self, network: &mut Network, core: &mut Core<A>) {
         while let Some(event) = core.next_event() {

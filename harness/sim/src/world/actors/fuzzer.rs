@@ -22,9 +22,10 @@ use wire::cache::ops::{Op, Ttl, When};
 use wire::catalog::Row;
 use wire::limits::{APPLY_OPS_MAX, FRAME_BYTES_MAX, NAME_BYTES_MAX};
 use wire::message::{
-    AuthRead, AuthWrite, BackupBegin, CacheApply, CacheBatch, CacheConfigure, CacheDelete,
-    CacheFetch, CacheRead, DetailedError, Error, FACTS, Hello, LockAcquireFor, LockGuarded,
-    LockHandOver, LockTake, LockWatch, PushesRead, SessionOpenFor, TopologyPush, Watch, Welcome,
+    AuthRead, AuthWrite, BackupBegin, CacheApply, CacheBatch, CacheCommands, CacheConfigure,
+    CacheDelete, CacheExecute, CacheFetch, CacheRead, DetailedError, Error, FACTS, Hello,
+    LockAcquireFor, LockGuarded, LockHandOver, LockTake, LockWatch, PushesRead, SessionOpenFor,
+    TopologyPush, Watch, Welcome,
 };
 use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
@@ -412,7 +413,7 @@ impl<'a> Draw<'a> for Fields<'_> {
             // of the fuzzer's grants. The reference model never learns those tokens, so it could
             // not predict the outcome.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
-            "after" if self.kind == wire::message::CacheExecute::KIND => {
+            "after" if [CacheExecute::KIND, CacheCommands::KIND].contains(&self.kind) => {
                 [min, max][self.rng.usize(..2)]
             }
             "group" if self.kind == BackupBegin::KIND => NOWHERE,

@@ -9,5 +9,6 @@ pub(super) mod membership;
 pub(super) mod misdirected;
 mod outbox;
 mod reverts;
+pub(super) mod scripts;
 mod scrubbing;
 pub(super) mod subscriber;

@@ -465,7 +465,7 @@ impl Leader {
             Awaited::Invalidation(ticket) => {
                 self.directory.keys.values().any(|it| it.invalidation_ticket == *ticket)
             }
-            Awaited::Transfer | Awaited::Room | Awaited::Loan | Awaited::NextWrite => false,
+            _ => false,
         };
         let is_stuck = !self.staged.iter().all(|(awaited, _)| ends(awaited));
         let pair = |client_index: usize, key_index: usize| {

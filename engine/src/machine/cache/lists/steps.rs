@@ -1,0 +1,372 @@
+//! Groups of [steps](wire::cache::steps): `CacheCommands` in the log, and `CacheQueries` as reads.
+//!
+//! Both run their groups in order, and stop before the first one that would exceed the bounds of an
+//! entry or a reply, or whose script saw a key that has changed since.
+//!
+//! # Invariants
+//!
+//! - No group runs after one that did not, nor after a group of effects that has failed. A later
+//!   script may have seen that group's writes.
+//! - A call's results are remembered for its retries, within a limit for the whole shard.
+
+use super::results::Results;
+use super::{Change, Pending, has_every_key};
+use crate::ids::SessionId;
+use crate::limits::{REMEMBERED_FREE_BYTES, STEPS_WORK_BYTES_MAX};
+use crate::machine::cache::{Cache, CacheEntry, Lookup};
+use crate::machine::collections::table::Probe;
+use crate::machine::context::Verdict;
+use crate::machine::sessions::{CallStatus, SessionRegistry};
+use crate::machine::{Outcome, View};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use core::slice;
+use keyspace::job::Copy;
+use keyspace::{Budget, Draft, Entries, Group, Halt, Stored};
+use wire::Code;
+use wire::cache::redis::Epoch;
+use wire::cache::steps::results::{Row, Status};
+use wire::cache::steps::{self, Action, Step};
+use wire::layout::Range;
+use wire::limits::{APPLY_BYTES_MAX, RESULTS_BYTES_MAX, STEPS_MAX};
+use wire::message::{CacheCommands, CacheQueries};
+
+/// The part of a shard's cache that the remembered results of its calls may equal in size, and the
+/// bounds on that size in bytes.
+const REMEMBERED_PART: u64 = 8;
+const REMEMBERED_BYTES_MIN: u64 = 2 << 20;
+const REMEMBERED_BYTES_MAX: u64 = 16 << 20;
+
+/// A key's hash, and the slot of its entry.
+type Handle = (Probe, Option<u32>);
+
+/// The cache, as one group reads it.
+struct Reader<'a> {
+    cache: &'a Cache,
+    registry: &'a SessionRegistry,
+    /// The lookups of the group's names that are still to come.
+    handles: slice::Iter<'a, Handle>,
+    now: Elapsed,
+    round: u64,
+}
+
+/// The rows of a reply that is being built.
+struct Rows {
+    encoded: Vec<u8>,
+    budget: Budget,
+    /// The offset of the row of the group that is running.
+    start: usize,
+}
+
+/// Whether the next group of a request may run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Runs,
+    Stops,
+}
+
+impl Cache {
+    /// Applies groups of steps.
+    #[inline(never)]
+    pub(in crate::machine) fn run_commands(
+        &mut self,
+        registry: &mut SessionRegistry,
+        range: Range,
+        request: &CacheCommands<'_>,
+    ) -> Verdict {
+        let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
+            Ok(steps) => steps,
+            Err(code) => return Verdict::refused(code),
+        };
+        if steps.iter().flat_map(Step::names).any(|name| self.owner_of(name).is_some()) {
+            return Verdict::NotYet;
+        }
+
+        let mut rows = Rows::new(steps.len(), self.room_for_results(registry));
+        let mut probes = self.prefetch_all(steps.iter().flat_map(Step::names)).into_iter();
+        let mut handles = Vec::new();
+        let mut group = Group::default();
+        let mut next = Next::Runs;
+
+        for steps in steps.chunk_by(|_, next| next.joins) {
+            handles.clear();
+            for (name, probe) in steps.iter().flat_map(Step::names).zip(&mut probes) {
+                handles.push((probe, self.live_entry(registry, &probe, name)));
+            }
+
+            let now = registry.expiry_clock();
+            let round = request.round;
+            let mut reader = Reader { cache: self, registry, handles: handles.iter(), now, round };
+            let mut ran = rows.run(&mut group, &mut reader, steps);
+
+            if ran == Ok(Status::Done) {
+                let stored = self.store_group(registry, group.drafts().iter().map(pending));
+                ran = stored.map(|()| Status::Done).map_err(|_| Ended::With(Status::Full));
+            } else if ran == Err(Ended::Unsure) {
+                // Removals are recorded only once a shard needs them.
+                self.removals.start(registry);
+            }
+
+            next = rows.finish(steps, ran);
+            if next == Next::Stops {
+                break;
+            }
+        }
+
+        let mark = (next == Next::Runs).then(|| registry.issued());
+        Verdict::Now(Outcome::Results(Results::new(request.round, mark, &rows.encoded)))
+    }
+
+    /// Runs groups of steps that only read, at time `at`.
+    pub(in crate::machine) fn run_queries(
+        &self,
+        registry: &SessionRegistry,
+        range: Range,
+        request: &CacheQueries<'_>,
+        at: Elapsed,
+    ) -> View<'static> {
+        let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
+            Ok(steps) if steps.iter().any(|it| it.action.writes()) => {
+                return View::Refused(Code::BadMessage);
+            }
+            Ok(steps) => steps,
+            Err(code) => return View::Refused(code),
+        };
+
+        // No step writes, so each has one name.
+        let now = registry.expiry_time(at.max(registry.clock()));
+        let probes = self.prefetch_all(steps.iter().map(|it| it.key.name));
+        let mut handles = Vec::with_capacity(steps.len());
+        for (step, probe) in steps.iter().zip(probes) {
+            match self.find_for_read(registry, &probe, step.key.name, now) {
+                Ok(found) => handles.push((probe, found)),
+                Err(view) => return view,
+            }
+        }
+
+        let mut reader = Reader { cache: self, registry, handles: handles.iter(), now, round: 0 };
+        let mut rows = Rows::new(steps.len(), RESULTS_BYTES_MAX);
+        let mut group = Group::default();
+        let mut rest = &handles[..];
+        for steps in steps.chunk_by(|_, next| next.joins) {
+            reader.handles = rest.split_off(..steps.len()).expect("each step has one").iter();
+            let ran = rows.run(&mut group, &mut reader, steps);
+            if rows.finish(steps, ran) == Next::Stops {
+                break;
+            }
+        }
+        View::queue_rows((0, rows.encoded))
+    }
+
+    /// Copies a key's entry for a script, as it is at `now` on the expiry clock.
+    pub(in crate::machine) fn copy_for_script(&self, name: &[u8], now: Elapsed) -> Copy {
+        let probe = self.entries.probe(name);
+        let found = self.entries.find_at(&probe, name);
+        let found = found.filter(|slot| self.entries[*slot].deadline > now);
+        self.count_lookup(&probe, name, found);
+
+        let Stored { version, deadline, value } = stored(&self.entries[found?]);
+        Some(Stored { version, deadline, value: value.to_vec() })
+    }
+
+    /// Decodes a request's steps, and checks that they may use their keys now.
+    #[inline]
+    fn admit_steps<'a>(
+        &self,
+        range: Range,
+        epoch: Epoch,
+        encoded: &'a [u8],
+    ) -> Result<Vec<Step<'a>>, Code> {
+        if encoded.len() > APPLY_BYTES_MAX {
+            return Err(Code::BadMessage);
+        }
+
+        let mut steps = Vec::with_capacity((encoded.len() / 24).min(STEPS_MAX) + 1);
+        for step in steps::each(encoded) {
+            let step = step.map_err(|_| Code::BadMessage)?;
+            if steps.len() == STEPS_MAX || matches!(step.action, Action::Script(_)) {
+                return Err(Code::BadMessage);
+            }
+            steps.push(step);
+        }
+
+        self.admit_keys(Some(epoch), steps.iter().flat_map(Step::names))?;
+        if !has_every_key(range, steps.iter().flat_map(Step::names)) {
+            return Err(Code::BatchApart);
+        }
+        Ok(steps)
+    }
+
+    /// Looks up a key for a read at `now`. The error is the answer to the whole read, as in
+    /// `view_admitted`.
+    #[inline(always)]
+    fn find_for_read(
+        &self,
+        registry: &SessionRegistry,
+        probe: &Probe,
+        name: &[u8],
+        now: Elapsed,
+    ) -> Result<Option<u32>, View<'static>> {
+        if self.owner_of(name).is_some() {
+            return Err(View::Refused(Code::Busy));
+        }
+
+        let Some(slot) = self.entries.find_at(probe, name) else { return Ok(None) };
+        match self.entries[slot].deadline {
+            deadline if deadline <= registry.expiry_clock() => Ok(None),
+            deadline if deadline <= now => Err(View::Due),
+            _ => Ok(Some(slot)),
+        }
+    }
+
+    /// The size that the results of a call may have, in bytes.
+    fn room_for_results(&self, registry: &SessionRegistry) -> usize {
+        let limit = self.bytes_max / REMEMBERED_PART;
+        let limit = limit.clamp(REMEMBERED_BYTES_MIN, REMEMBERED_BYTES_MAX);
+        let room = limit.saturating_sub(registry.remembered_bytes()) as usize;
+        room.clamp(REMEMBERED_FREE_BYTES, RESULTS_BYTES_MAX)
+    }
+
+    #[inline]
+    fn count_lookup(&self, probe: &Probe, name: &[u8], found: Option<u32>) {
+        match found {
+            Some(slot) => self.count_hit(probe, name, &self.entries[slot]),
+            None => self.count_miss(probe, name),
+        }
+    }
+}
+
+/// The way in which a group has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ended {
+    /// It gets a row with this status.
+    With(Status),
+    /// The history of a watched key is in doubt.
+    Unsure,
+    /// It gets no row, so that its sender repeats it.
+    Postponed,
+}
+
+impl Rows {
+    fn new(steps: usize, results_bytes: usize) -> Rows {
+        let budget = Budget { results_bytes, work_bytes: STEPS_WORK_BYTES_MAX };
+        Rows { encoded: Vec::with_capacity(16 * steps), budget, start: 0 }
+    }
+
+    /// Begins a group's row, and runs the group without storing its writes.
+    #[inline(always)]
+    fn run<'a>(
+        &mut self,
+        group: &mut Group<'a, Handle>,
+        reader: &mut Reader<'_>,
+        steps: &[Step<'a>],
+    ) -> Result<Status, Ended> {
+        self.start = self.encoded.len();
+        Row { status: Status::Done, results: &[] }.write(&mut self.encoded);
+
+        let ran = group.run(reader, steps, &mut self.budget, &mut self.encoded);
+        ran.map_err(|halt| match halt {
+            Halt::Changed => Ended::With(Status::Changed),
+            Halt::Unsure => Ended::Unsure,
+            // A group that is not the first may fit into the next request.
+            Halt::Exceeded if self.start == 0 => Ended::With(Status::Declined),
+            Halt::Exceeded | Halt::Stale => Ended::Postponed,
+            Halt::Script => unreachable!("no admitted step is a script"),
+        })
+    }
+
+    /// Completes the row of the group of `steps`.
+    #[inline(always)]
+    fn finish(&mut self, steps: &[Step<'_>], ran: Result<Status, Ended>) -> Next {
+        let status = match ran {
+            Ok(status) => {
+                Row::complete(&mut self.encoded[self.start..], status);
+                return if status == Status::Declined { Next::Stops } else { Next::Runs };
+            }
+            Err(Ended::With(status)) => Some(status),
+            Err(Ended::Unsure) => Some(Status::Declined),
+            Err(Ended::Postponed) => None,
+        };
+
+        self.encoded.truncate(self.start);
+        let Some(status) = status else { return Next::Stops };
+        Row { status, results: &[] }.write(&mut self.encoded);
+
+        let has_effects = steps.iter().any(|it| matches!(it.action, Action::Answer(..)));
+        let is_full = self.encoded.len() > self.budget.results_bytes;
+        if status == Status::Declined || has_effects || is_full { Next::Stops } else { Next::Runs }
+    }
+}
+
+impl Entries for Reader<'_> {
+    type Handle = Handle;
+    type Error = !;
+
+    #[inline]
+    fn now(&self) -> u64 {
+        self.now.0
+    }
+
+    fn mark(&self) -> u64 {
+        self.registry.issued()
+    }
+
+    #[inline]
+    fn find(&mut self, _: &[u8], _: bool) -> Result<Handle, !> {
+        Ok(*self.handles.next().expect("each name was looked up"))
+    }
+
+    fn hash((probe, _): Handle) -> u64 {
+        probe.spread()
+    }
+
+    #[inline]
+    fn get(&self, (_, found): Handle) -> Option<Stored<&[u8]>> {
+        Some(stored(&self.cache.entries[found?]))
+    }
+
+    #[inline]
+    fn on_read(&self, (probe, found): Handle, name: &[u8]) {
+        // Every replica runs a logged read, which should count once.
+        if self.cache.is_leading {
+            self.cache.count_lookup(&probe, name, found);
+        }
+    }
+
+    fn has_stayed_absent(&mut self, name: &[u8], mark: u64) -> bool {
+        let removals = &self.cache.removals;
+        let is_recorded = removals.is_started() && !removals.may_have_removed(name, mark);
+        is_recorded || mark == self.registry.issued()
+    }
+
+    fn mark_after(&self, session: [u8; 16], sequence: u64) -> Option<u64> {
+        let slot = self.registry.find_session(SessionId(session))?;
+        let CallStatus::Done(Outcome::Results(results)) = self.registry.recall(slot, sequence)
+        else {
+            return None;
+        };
+
+        // Another round may have run the same call, with other effects.
+        results.mark().filter(|_| results.round() == self.round)
+    }
+}
+
+#[inline(always)]
+fn stored(entry: &CacheEntry) -> Stored<&[u8]> {
+    Stored { version: entry.version, deadline: entry.deadline.0, value: entry.value() }
+}
+
+#[inline(always)]
+fn pending<'d>(draft: &'d Draft<'_, Handle>) -> Pending<'d> {
+    let (probe, found) = draft.handle;
+    let change = match (draft.exists(), draft.is_changed) {
+        (true, true) => Change::Written {
+            kept: draft.kept,
+            tail: &draft.tail,
+            deadline: Elapsed(draft.deadline),
+        },
+        (true, false) => Change::None,
+        (false, _) => Change::of_absent(draft.is_changed, draft.is_deleted),
+    };
+    Pending { lookup: Lookup { key: draft.name, probe, found }, change }
+}

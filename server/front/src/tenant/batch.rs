@@ -1,0 +1,284 @@
+//! Batches of parts, and the requests that they become.
+
+use super::replies::Failure;
+use super::{Kind, Route};
+use crate::connection::Part;
+use crate::driver::{Emulation, Id, Ticket};
+use client_core::core::{CallId, Moment, Reply, SessionId, ShardRequest};
+use resp::Traits;
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+use wire::Call;
+use wire::cache::redis::Epoch;
+use wire::cache::steps::put_value;
+use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX};
+use wire::message::{CacheCommands, CacheQueries, CacheScripts, CallCancel, SessionClose};
+use wire::request::Facts;
+
+/// The longest time for which a batch collects parts. They share its deadline, so a later one would
+/// time out too early.
+pub(super) const COLLECTS_FOR: Duration = Duration::from_millis(200);
+/// The number of results at which a batch takes no further part. A rate quota admits a request as a
+/// whole, so a longer one would delay its tenant's next requests for seconds.
+const RESULTS_MAX: u32 = 256;
+/// The capacity that a reused buffer keeps, in bytes.
+const KEPT_BYTES: usize = 64 << 10;
+
+/// Parts that share a request.
+#[derive(Default)]
+pub(super) struct Batch {
+    list: Rc<List>,
+    /// The parts, each with the size of its steps.
+    pub members: Vec<(Member, usize)>,
+    /// The properties of all their steps, and the size of their sources.
+    traits: Traits,
+    sources_bytes: usize,
+    is_native: bool,
+    /// The time from which the deadline of its oldest part counts.
+    pub since: Moment,
+    pub flight: Flight,
+    /// The result and the node's reason for a lack of room, if they came before those of an earlier
+    /// batch.
+    pub early: Option<Result<(Vec<u8>, Vec<u8>), Failure>>,
+}
+
+/// A part in a batch.
+pub(crate) struct Member {
+    pub connection: Id,
+    /// Its number in its connection.
+    pub number: u64,
+    pub part: Part,
+}
+
+/// The way in which a batch has been sent.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Flight {
+    #[default]
+    Unsent,
+    Call(CallId),
+    /// The driver runs it. The field is its number in its lane.
+    Emulated(u64),
+}
+
+/// A request of a front to a shard.
+#[derive(Clone)]
+pub struct Ask(Request);
+
+#[derive(Clone)]
+enum Request {
+    List(Rc<List>),
+    Cancel(u64),
+    Close(SessionId),
+}
+
+/// The fields of a request with steps.
+struct List {
+    kind: Kind,
+    epoch: Epoch,
+    after: Cell<u64>,
+    was_sent: Cell<bool>,
+    /// The first key.
+    name: Vec<u8>,
+    steps: Vec<u8>,
+    sources: Vec<u8>,
+}
+
+impl Default for List {
+    fn default() -> List {
+        List {
+            kind: Kind::Read,
+            epoch: Epoch::FIRST,
+            after: Cell::new(0),
+            was_sent: Cell::new(false),
+            name: Vec::new(),
+            steps: Vec::new(),
+            sources: Vec::new(),
+        }
+    }
+}
+
+impl Batch {
+    /// Empties a finished batch for new parts, the first of which has the key `name`.
+    pub fn reopened(mut self, route: Route, since: Moment, name: &[u8]) -> Batch {
+        // The core keeps the request of an abandoned call.
+        if Rc::get_mut(&mut self.list).is_none() {
+            self.list = Rc::default();
+        }
+
+        let list = Rc::get_mut(&mut self.list).expect("it is not shared");
+        for buffer in [&mut list.name, &mut list.steps, &mut list.sources] {
+            buffer.clear();
+            buffer.shrink_to(KEPT_BYTES);
+        }
+        list.name.extend_from_slice(name);
+        list.kind = route.kind;
+        list.epoch = route.epoch;
+        list.was_sent.set(false);
+
+        let Batch { list, members, .. } = self;
+        assert!(members.is_empty(), "its parts have gone back to their connections");
+        let is_native = route.is_native;
+        let traits = Traits::default();
+        let flight = Flight::Unsent;
+        Batch { list, members, traits, sources_bytes: 0, is_native, since, flight, early: None }
+    }
+
+    /// True if a part may join.
+    #[inline]
+    pub fn takes(&self, route: Route, part: &Part, steps: &[u8]) -> bool {
+        let bytes = self.list.steps.len() + self.sources_bytes + steps.len() + part.sources_bytes();
+        let is_as_old =
+            part.since + COLLECTS_FOR >= self.since && part.since <= self.since + COLLECTS_FOR;
+        let Traits { steps, results, .. } = self.traits.and(part.traits);
+        let has_room =
+            results <= RESULTS_MAX && steps as usize <= STEPS_MAX && bytes <= APPLY_BYTES_MAX;
+        route.kind != Kind::Staged && route.epoch == self.list.epoch && is_as_old && has_room
+    }
+
+    #[inline]
+    pub fn add(&mut self, member: Member, steps: &mut Cow<'_, [u8]>) {
+        let bytes = steps.len();
+        let list = Rc::get_mut(&mut self.list).expect("an open batch is not shared");
+        match steps {
+            Cow::Owned(large) if list.kind == Kind::Staged => list.steps = std::mem::take(large),
+            _ => list.steps.extend_from_slice(steps),
+        }
+
+        self.traits = self.traits.and(member.part.traits);
+        self.sources_bytes += member.part.sources_bytes();
+        self.since = self.since.min(member.part.since);
+        self.members.push((member, bytes));
+    }
+
+    /// True if the driver must run the batch.
+    pub fn is_emulated(&self) -> bool {
+        !self.is_native || self.list.kind == Kind::Staged
+    }
+
+    pub fn call(&self) -> Option<CallId> {
+        if let Flight::Call(call) = self.flight { Some(call) } else { None }
+    }
+
+    /// The first key.
+    pub fn name(&self) -> &[u8] {
+        &self.list.name
+    }
+
+    /// The size of the request, if the core has it.
+    pub fn request_bytes(&self) -> usize {
+        if self.call().is_some() { self.list.steps.len() + self.list.sources.len() } else { 0 }
+    }
+
+    /// Takes out the parts, each with the size of its steps, and with those steps unless an
+    /// emulation has taken them.
+    #[inline]
+    pub fn drain(&mut self) -> impl Iterator<Item = (Member, usize, &[u8])> {
+        let mut rest = &self.list.steps[..];
+        self.members.drain(..).map(move |(member, bytes)| {
+            (member, bytes, rest.split_off(..bytes).unwrap_or_default())
+        })
+    }
+
+    /// Returns the batch's request, which follows the call with sequence number `after`; 0 = none.
+    pub fn ask(&mut self, after: u64) -> Ask {
+        if self.sources_bytes > 0 {
+            let sources = self.sources(|part| part.is_resent);
+            Rc::get_mut(&mut self.list).expect("it has not been sent").sources = sources;
+        }
+        self.list.after.set(after);
+        Ask(Request::List(Rc::clone(&self.list)))
+    }
+
+    /// Returns the batch as work for the driver, which has `limit` for it unless it is large.
+    pub fn emulation(&mut self, ticket: Ticket, limit: Duration) -> Emulation {
+        let sources = self.sources(|_| true);
+        let connections = self.members.iter().map(|(member, _)| member.connection).collect();
+        let list = Rc::get_mut(&mut self.list).expect("it has not been sent");
+
+        // An emulation runs at least one part, so a single one never goes back.
+        let steps = match self.members.len() {
+            1 => std::mem::take(&mut list.steps),
+            _ => list.steps.clone(),
+        };
+        let limit = (list.kind != Kind::Staged).then_some(limit);
+        Emulation { ticket, connections, epoch: list.epoch, steps, sources, limit }
+    }
+
+    /// Lets later attempts be applied at once, because the previous batch is known to have been
+    /// applied.
+    pub fn on_previous_applied(&self) {
+        self.list.after.set(0);
+    }
+
+    /// Encodes the source of each script of the parts that `selects` accepts, once.
+    fn sources(&self, selects: impl Fn(&Part) -> bool) -> Vec<u8> {
+        let parts =
+            self.members.iter().map(|(member, _)| &member.part).filter(|part| selects(part));
+        let scripts = parts.flat_map(|part| &part.scripts).map(|it| (it.digest(), it.source()));
+
+        let mut encoded = Vec::new();
+        BTreeMap::from_iter(scripts).values().for_each(|source| put_value(&mut encoded, source));
+        encoded
+    }
+}
+
+impl ShardRequest for Ask {
+    fn facts(&self) -> &'static Facts {
+        match &self.0 {
+            Request::List(list) if list.kind == Kind::Read => CacheQueries::FACTS,
+            Request::List(list) if list.kind == Kind::Write => CacheCommands::FACTS,
+            Request::List(_) => CacheScripts::FACTS,
+            Request::Cancel(_) => CallCancel::FACTS,
+            Request::Close(_) => SessionClose::FACTS,
+        }
+    }
+
+    fn name(&self) -> &[u8] {
+        if let Request::List(list) = &self.0 { &list.name } else { &[] }
+    }
+
+    fn wait_ms(&self) -> u32 {
+        0
+    }
+
+    fn set_wait_ms(&mut self, _: u32) {}
+
+    fn bytes(&self) -> usize {
+        let Request::List(list) = &self.0 else { return 0 };
+        list.name.len() + list.steps.len() + list.sources.len()
+    }
+
+    fn encode(&self, call: Call, out: &mut Vec<u8>) {
+        let list = match &self.0 {
+            Request::List(list) => &**list,
+            Request::Cancel(waits) => return CallCancel { call, waits: *waits }.encode(out),
+            Request::Close(session) => return SessionClose { session: *session }.encode(out),
+        };
+
+        let List { epoch: Epoch(epoch), ref name, ref steps, ref sources, .. } = *list;
+        let is_retry = list.was_sent.replace(true).into();
+        match list.kind {
+            Kind::Read => CacheQueries { epoch, name, steps }.encode(out),
+            Kind::Write => {
+                let after = list.after.get();
+                CacheCommands { call, epoch, after, round: 0, name, steps }.encode(out);
+            }
+            _ => CacheScripts { call, epoch, is_retry, name, steps, sources }.encode(out),
+        }
+    }
+
+    fn undo(&self, _: &Reply<'_>) -> Option<Ask> {
+        None
+    }
+
+    fn cancel_call(sequence: u64) -> Ask {
+        Ask(Request::Cancel(sequence))
+    }
+
+    fn close_session(session: SessionId) -> Ask {
+        Ask(Request::Close(session))
+    }
+}

@@ -1,0 +1,261 @@
+//! The *steps* of [`CacheCommands`](crate::message::CacheCommands) and its sibling requests: typed
+//! operations on cache entries that return values. A Redis command is one or more steps.
+//!
+//! ```text
+//! step:  kind u8 | flags u8 | key | header, if flagged | the fields of the kind
+//! key, header:  length u16 | bytes
+//! value:        length u32 | bytes
+//! ```
+//!
+//! A *group* is a sequence of steps that take effect together or not at all. A shard runs a
+//! request's groups in order, and may stop before any of them. The reply has a row for each group
+//! that ran ([`results`]), and the others have had no effect.
+
+mod codec;
+pub mod results;
+
+use super::ops::{Ttl, TtlWhen, When};
+use super::redis::KeyLayout;
+use crate::auth::{Need, Scope, Verb, Verbs, rules};
+use crate::limits::VALUE_BYTES_MAX;
+use alloc::vec::Vec;
+use results::Status;
+
+pub use codec::{begin_group, each, first_name, put_value, values};
+
+/// The size of a script's SHA-1 digest in hexadecimal, in bytes.
+pub const DIGEST_BYTES: usize = 40;
+/// The deadline of an entry that does not expire.
+pub const NEVER: u64 = u64::MAX;
+
+/// An operation on a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Step<'a> {
+    /// True if the step belongs to the group of the previous one.
+    pub joins: bool,
+    /// True if the step runs only if the previous one ran, did not fail, and as a test was true.
+    /// Otherwise its result is nil.
+    pub is_conditional: bool,
+    /// The key.
+    pub key: Key<'a>,
+    /// The operation.
+    pub action: Action<'a>,
+}
+
+/// The stored form of a Redis key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Key<'a> {
+    /// The cache key.
+    pub name: &'a [u8],
+    /// The bytes that precede the value in the entry. An entry that lacks them counts as absent.
+    pub header: &'a [u8],
+}
+
+/// The operation of a step. It has one result, unless its description says otherwise.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action<'a> {
+    /// Returns the value, or nil.
+    Get,
+    /// Returns the bytes between two offsets, both included. Negative offsets count from the end.
+    Range(i64, i64),
+    /// Returns the value's length, or nil.
+    Length,
+    /// Returns the remaining TTL in milliseconds, -1 if there is none, or nil.
+    Ttl,
+    /// Returns the last version that the shard has issued, for [`Action::Watch`].
+    Mark,
+
+    /// Tests whether the key has this value. Returns 1, 0, or nil if it is absent.
+    Equals(&'a [u8]),
+    /// Tests whether the key is absent or has another value. Returns 1 or 0.
+    Differs(&'a [u8]),
+    /// Tests whether the key is absent. Returns 1 or 0.
+    IsAbsent,
+
+    /// Writes a value. Returns 1, or 0 if the condition is not met.
+    Put(&'a [u8], Ttl, When),
+    /// Deletes the entry. Returns 1, or 0 if it was absent.
+    Delete,
+    /// Adds to a decimal integer, and returns the sum. An absent entry counts as 0.
+    Add(i64),
+    /// Adds a decimal fraction, and returns the sum as text.
+    AddFloat(&'a [u8]),
+    /// Appends to the value, and returns its length.
+    Append(&'a [u8]),
+    /// Overwrites the value from an offset on, and returns its length.
+    Overwrite(u64, &'a [u8]),
+    /// Sets the TTL in milliseconds; 0 deletes the entry. Returns 1, or 0 if the entry is absent or
+    /// the condition is not met.
+    Expire(u64, TtlWhen),
+    /// Removes the TTL. Returns 1, or 0 if there was none.
+    Persist,
+    /// Moves the value and its expiry time to another key, which must meet the condition. Returns 1
+    /// if it did, and otherwise 0.
+    Rename(Key<'a>, When),
+
+    /// Ends the group with [`Status::Changed`] if the key was written after `mark`. No result.
+    Watch {
+        /// The result of an earlier [`Action::Mark`].
+        mark: u64,
+        /// True if the key existed at that mark.
+        existed: bool,
+    },
+
+    /// Adds the key to `KEYS` of the next script. No result.
+    Declare,
+    /// Runs a script, and returns its reply in the Redis protocol. The step's key only selects the
+    /// shard.
+    Script(Script<'a>),
+
+    /// Stops the request before this group, unless the key is as a script saw it. No result.
+    Expect(Seen),
+    /// Writes the value and the deadline that a script has left. `None` keeps the stored value. The
+    /// deadline is in nanoseconds of the shard's expiry clock. No result.
+    Store(Option<&'a [u8]>, u64),
+    /// Deletes the entry. No result.
+    Remove,
+    /// Gives the group this status and these encoded results. If the group fails, the request stops
+    /// after it.
+    Answer(Status, &'a [u8]),
+}
+
+/// A call of a script.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Script<'a> {
+    /// The digest of the script's source, in lower case.
+    pub digest: &'a [u8; DIGEST_BYTES],
+    /// The caller's database.
+    pub database: u8,
+    /// The layout of the databases.
+    pub layout: KeyLayout,
+    /// True if the script may not write.
+    pub is_read_only: bool,
+    /// True if the reply is wanted in RESP3, and not in RESP2.
+    pub wants_resp3: bool,
+    /// The elements of `ARGV`, as a sequence of [`values`].
+    pub args: &'a [u8],
+}
+
+/// The state in which a script saw a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Seen {
+    /// The key was absent.
+    Absent,
+    /// The key had this version.
+    Version(u64),
+    /// The key was as an earlier call of the same round left it.
+    WrittenBy {
+        /// That call's session.
+        session: [u8; 16],
+        /// Its sequence number.
+        sequence: u64,
+    },
+}
+
+impl<'a> Key<'a> {
+    /// A key without a header.
+    #[inline]
+    pub const fn named(name: &'a [u8]) -> Key<'a> {
+        Key { name, header: &[] }
+    }
+}
+
+impl<'a> Step<'a> {
+    /// An unconditional step that belongs to the group of the previous one.
+    #[inline]
+    pub const fn joined(key: Key<'a>, action: Action<'a>) -> Step<'a> {
+        Step { joins: true, is_conditional: false, key, action }
+    }
+
+    /// The cache keys that the step uses. Only a rename has two.
+    #[inline]
+    pub fn names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let second = match self.action {
+            Action::Rename(to, _) => Some(to.name),
+            _ => None,
+        };
+        core::iter::once(self.key.name).chain(second)
+    }
+
+    /// True if the step replaces its entry, whatever that is.
+    #[inline]
+    pub fn is_blind(&self) -> bool {
+        match self.action {
+            Action::Put(value, Ttl::None | Ttl::Ms(_), When::Always) => {
+                self.key.header.len() + value.len() <= VALUE_BYTES_MAX
+            }
+            _ => false,
+        }
+    }
+
+    /// The permissions that the step needs.
+    #[inline]
+    pub fn requirements(&self) -> impl Iterator<Item = Need<'a>> + use<'a> {
+        let to_run = Need { verbs: Verb::ScriptRun.into(), scope: Scope::Cluster };
+        let of_script = matches!(self.action, Action::Script(_)).then_some(to_run);
+
+        let verbs = self.action.verbs();
+        let of_name =
+            |name| verbs.iter().map(move |&verbs| Need { verbs, scope: Scope::Name(name) });
+        of_script.into_iter().chain(self.names().flat_map(of_name))
+    }
+}
+
+impl Action<'_> {
+    /// True if the action itself can change an entry.
+    #[inline]
+    pub fn writes(&self) -> bool {
+        use Action::*;
+        match self {
+            Put(..) | Delete | Add(_) | AddFloat(_) | Append(_) | Overwrite(..) | Expire(..)
+            | Persist | Rename(..) | Store(..) | Remove => true,
+            Get
+            | Range(..)
+            | Length
+            | Ttl
+            | Mark
+            | Equals(_)
+            | Differs(_)
+            | IsAbsent
+            | Watch { .. }
+            | Declare
+            | Script(_)
+            | Expect(_)
+            | Answer(..) => false,
+        }
+    }
+
+    /// True if the action can make an entry larger, or create one.
+    #[inline]
+    pub fn grows(&self) -> bool {
+        use Action::{Delete, Expire, Persist, Remove, Store};
+        self.writes() && !matches!(self, Delete | Expire(..) | Persist | Remove | Store(None, _))
+    }
+
+    /// True if the action has a result.
+    #[inline]
+    pub fn has_result(&self) -> bool {
+        use Action::{Answer, Declare, Expect, Remove, Store, Watch};
+        !matches!(self, Watch { .. } | Declare | Expect(_) | Store(..) | Remove | Answer(..))
+    }
+
+    /// The permissions that the action needs on each of its keys. It needs one verb of each set.
+    #[inline]
+    fn verbs(&self) -> &'static [Verbs] {
+        use Action::{AddFloat, Overwrite, Rename, Script};
+        const WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
+        match self {
+            Script(_) => &[],
+            AddFloat(_) | Overwrite(..) | Rename(..) => &[rules::CACHE_READ, WRITE],
+            _ if self.writes() => &[WRITE],
+            _ => &[rules::CACHE_READ],
+        }
+    }
+}
+
+/// The encoding of an example step.
+pub(crate) fn example(action: Action<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    Step { joins: false, ..Step::joined(Key::named(b"redis0/visits"), action) }.write(&mut out);
+    out
+}
