@@ -32,4 +32,4 @@ pub mod cli;
 pub mod report;
 pub mod soak;
 
-pub use ::load::{checks, cluster, crowds, floor, load, scenario, scripts, traces, zipf};
+pub use ::load::{checks, cluster, crowds, floor, load, mixes, scenario, scripts, traces, zipf};

@@ -15,6 +15,7 @@ mod notifications;
 mod reserve;
 mod restarts;
 mod room;
+mod rounds;
 mod schedules;
 mod script;
 mod settings;

@@ -8,6 +8,7 @@
 //! - [`floor`]: the speed of the loopback network and of the disk without Tercet.
 //! - [`crowds`]: latency when many clients wait for, hold or release something at once.
 //! - [`scripts`]: the load of a lock library or a rate limiter on a Redis port.
+//! - [`mixes`]: generated pipelines of Redis commands.
 //! - [`traces`]: the cache's hit rate under a trace of keys.
 //! - [`zipf`]: a skewed distribution of keys.
 //!
@@ -22,6 +23,7 @@ pub mod cluster;
 pub mod crowds;
 pub mod floor;
 pub mod load;
+pub mod mixes;
 pub mod scenario;
 pub mod scripts;
 pub mod traces;

@@ -88,3 +88,17 @@ def test_contended_transactions_all_succeed(cluster):
             return [raw.transaction(("GET", "other"), ("INCR", "count"))[1] for _ in range(20)]
 
     assert sorted(sum(in_parallel(work, range(9)), [])) == list(range(1, 181))
+
+
+def test_a_flush_is_atomic(cluster, raw):
+    keys = [f"key{n}" for n in range(3000)]
+
+    def read_all():
+        with Raw(cluster.nodes[1]) as reader:
+            assert reader("EXISTS", *keys) in (0, len(keys))
+
+    with repeating([read_all]):
+        for _ in range(5):
+            assert raw("MSET", *(word for key in keys for word in (key, 1))) == "+OK"
+            assert raw("FLUSHDB") == "+OK"
+            assert raw("DBSIZE") == 0

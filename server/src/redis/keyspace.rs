@@ -1,12 +1,13 @@
-//! The commands on a whole database. They visit its shards in turn, so none of them is atomic.
+//! The commands on a whole database. They visit its shards in turn, so only a flush in the single
+//! layout is atomic.
 
 use super::login::Permit;
 use super::store::Store;
 use super::{cursor, failure};
 use client::cache::List;
-use resp::staged::Support;
+use resp::staged::{self, Support};
 use resp::{Keyspace, Pattern, Reply, Shards, errors, key};
-use wire::cache::redis::{self, DATABASES, Usage};
+use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
@@ -74,7 +75,7 @@ async fn run_unchecked(
         Keyspace::Flush => {
             permit.flush(prefix)?;
             permit.audit(&format!("FLUSHDB of database {database}"));
-            delete(store, prefix, |_| true).await
+            flush(store, database).await
         }
         Keyspace::FlushAll => {
             (0..DATABASES)
@@ -86,6 +87,19 @@ async fn run_unchecked(
             delete(store, ALL_DATABASES, is_redis_key).await
         }
     }
+}
+
+/// Deletes a database's keys at one moment if it can, and otherwise page by page.
+async fn flush(store: &Store, database: u8) -> Result<Reply, Reply> {
+    if store.layout() == KeyLayout::Single {
+        let cluster = store.cluster().await?;
+        let is_flushed =
+            staged::flush(&cluster, cluster.0.layout(), store.view.epoch, database).await?;
+        if is_flushed {
+            return Ok(Reply::OK);
+        }
+    }
+    delete(store, store.layout().prefix(database), |_| true).await
 }
 
 /// Deletes the keys that start with `prefix` and for which `selects` returns true.

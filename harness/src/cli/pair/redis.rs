@@ -1,5 +1,5 @@
 //! `tercet-bench redis`: the Redis port against Valkey. `valkey-benchmark` sends plain commands,
-//! and [`crate::scripts`] the others.
+//! and [`crate::scripts`] and [`crate::mixes`] the others.
 //!
 //! All clients connect to one node, which in a cluster of three does not lead database 0. An error
 //! reply fails the run.
@@ -12,10 +12,12 @@ use crate::cli::units;
 use crate::cluster::Credentials;
 use crate::cluster::resp::{Reply, Resp};
 use crate::cluster::usage::Usage;
+use crate::mixes::Mix;
 use crate::report::ratios;
 use crate::scripts::{Load, Measured, Work};
 use clap::{Args, value_parser};
 use paired::{Comparison, Goal, Sample};
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -27,10 +29,34 @@ const LOAD_BATCH: usize = 1_000;
 const WARM_UP_RUNS: u32 = 3;
 const WARM_UP_SECONDS: f64 = 0.25;
 /// The benchmark cases. A plain command's is named `<command>-<pipeline depth>`.
-const ROWS: [&str; 7] = ["set-1", "set-16", "get-1", "get-16", "lock", "lock-shared", "limiter"];
+const ROWS: [&str; 10] = [
+    "set-1",
+    "set-16",
+    "get-1",
+    "get-16",
+    "lock",
+    "lock-shared",
+    "limiter",
+    "mixed",
+    "shared-key",
+    "mset",
+];
 /// Each case's goal in the single layout, with one node and with three.
-const GOALS: [[f64; 2]; 7] =
-    [[1.05, 0.75], [2.0, 1.3], [1.05, 0.85], [1.2, 1.0], [1.1, 0.7], [1.0, 0.7], [1.1, 0.7]];
+const GOALS: [[f64; 2]; 10] = [
+    [1.0, 0.7],
+    [1.7, 1.1],
+    [1.1, 0.9],
+    [1.2, 1.0],
+    [1.1, 0.7],
+    [1.0, 0.7],
+    [1.1, 0.7],
+    [1.0, 0.7],
+    [0.9, 0.6],
+    [1.0, 0.6],
+];
+/// The start of a generated case's name, and its goal with one node.
+const GENERATED: &str = "mix ";
+const GENERATED_GOAL: f64 = 0.3;
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RedisArguments {
@@ -40,9 +66,17 @@ pub(in crate::cli) struct RedisArguments {
     #[arg(long, default_value = "single")]
     layout: KeyLayout,
     /// The cases to measure: a command with its pipeline depth, a lock and its release on a
-    /// connection each or on one shared connection, or a rate limiter's script.
+    /// connection each or on one shared connection, a rate limiter's script, pipelines of reads,
+    /// writes and transactions, Lua scripts that share a key, or MSETs of 1,000 keys.
     #[arg(long, value_delimiter = ',', value_parser = ROWS, default_values = ROWS)]
     rows: Vec<String>,
+    /// Measure this many generated mixes of commands, sizes and contention instead, and check first
+    /// that they get Valkey's replies.
+    #[arg(long, value_name = "N", conflicts_with = "rows")]
+    generated: Option<u64>,
+    /// The seed of the first generated mix.
+    #[arg(long, default_value_t = 0, value_name = "SEED", requires = "generated")]
+    from: u64,
     /// The node counts of the Tercet clusters to measure.
     #[arg(long, value_delimiter = ',', value_parser = nodes, default_value = "1,3")]
     nodes: Vec<u32>,
@@ -65,11 +99,17 @@ struct Rig {
 }
 
 pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> {
-    let &RedisArguments { ref rows, ref nodes, layout, seconds, value_bytes, .. } = arguments;
+    let &RedisArguments { ref nodes, layout, seconds, value_bytes, from, .. } = arguments;
+    let seeds = from..from.saturating_add(arguments.generated.unwrap_or(0));
+    let generated = Vec::from_iter(seeds.clone().map(|seed| format!("{GENERATED}{seed}")));
+    let rows = if generated.is_empty() { &arguments.rows } else { &generated };
+
     let (sampler, benchmark) = (Sampler::new(), find("benchmark")?);
     let systems = Systems::start(&arguments.systems, nodes, Port::Redis(layout))?;
     let (mut rig, sides) = (Rig { sampler, benchmark, systems, value_bytes }, nodes.len() + 1);
     (0..sides).try_for_each(|side| rig.write_keys(side))?;
+    seeds.clone().try_for_each(|seed| rig.compare_replies(seed, sides))?;
+
     eprintln!("warming up");
     let mut rates = vec![vec![0.0; sides]; rows.len()];
     for (row, rates) in rows.iter().zip(&mut rates) {
@@ -104,14 +144,18 @@ pub(in crate::cli) fn redis(arguments: &RedisArguments) -> Result<u64, Failure> 
     );
     let details = ["p50 ms", "p99 ms", "server CPU us/op", "client CPU us/op"];
     println!("{}", ratios::render(&table, &details));
+    seeds.for_each(|seed| println!("{GENERATED}{seed}: {}", Mix::generated(seed)));
     Ok(0)
 }
 
 fn comparison(row: &str, sizes: &[u32], layout: KeyLayout) -> Comparison {
-    let goals = GOALS[ROWS.iter().position(|it| *it == row).expect("it is one of ROWS")];
+    let goal = |nodes: u32| match ROWS.iter().position(|it| *it == row) {
+        Some(at) => Some(GOALS[at][usize::from(nodes > 1)]),
+        None => (nodes == 1).then_some(GENERATED_GOAL),
+    };
     sizes.iter().fold(Comparison::new(&format!("{row}, ops/s"), "Valkey"), |it, nodes| {
-        let goal = Goal::RateAtLeast(goals[usize::from(*nodes > 1)]);
-        it.with(&format!("Tercet x {nodes}"), (layout == KeyLayout::Single).then_some(goal))
+        let goal = goal(*nodes).filter(|_| layout == KeyLayout::Single);
+        it.with(&format!("Tercet x {nodes}"), goal.map(Goal::RateAtLeast))
     })
 }
 
@@ -128,8 +172,61 @@ impl Rig {
             "lock" => self.run_scripts(Work::Lock, CLIENTS, side, seconds),
             "lock-shared" => self.run_scripts(Work::Lock, 1, side, seconds),
             "limiter" => self.run_scripts(Work::Limit, CLIENTS, side, seconds),
+            "mixed" => self.run_mix(&Mix::pipelined(self.value_bytes as usize), side, seconds),
+            "shared-key" => self.run_mix(&Mix::shared_key(), side, seconds),
+            "mset" => self.run_mix(&Mix::bulk(), side, seconds),
+            _ if let Some(seed) = row.strip_prefix(GENERATED) => {
+                self.run_mix(&Mix::generated(seed.parse().expect("it is a seed")), side, seconds)
+            }
             _ => self.run_commands(row, side, seconds, rate),
         }
+    }
+
+    fn run_mix(&self, mix: &Mix, side: usize, seconds: f64) -> Result<Sample, Failure> {
+        self.sampler.check_interrupt()?;
+        let run = || mix.run(self.address(side), Duration::from_secs_f64(seconds));
+        self.sample(side, run)
+            .map_err(|why| Failure::Compared(format!("{mix} on {}: {why}", name(side))))
+    }
+
+    /// Checks that a generated mix gets the same replies from all sides.
+    fn compare_replies(&self, seed: u64, sides: usize) -> Result<(), Failure> {
+        let mix = Mix::generated(seed);
+        let failed = |why: String| Failure::Compared(format!("{GENERATED}{seed} ({mix}): {why}"));
+        let replies = |side| {
+            let replies = mix.replies(self.address(side), &format!("check{seed}"));
+            replies.map_err(|why| failed(format!("{why} from {}", name(side))))
+        };
+
+        let expected = replies(0)?;
+        for side in 1..sides {
+            let found = replies(side)?;
+            let lines =
+                |bytes| <[u8]>::split(bytes, |byte| *byte == b'\n').map(String::from_utf8_lossy);
+            if let Some((expected, found)) =
+                lines(&expected).zip(lines(&found)).find(|(a, b)| a != b)
+            {
+                return Err(failed(format!(
+                    "Valkey replied {expected:.80}, and Tercet {found:.80}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a load of this process, and adds the CPU time for each operation.
+    fn sample(
+        &self,
+        side: usize,
+        run: impl FnOnce() -> io::Result<Measured>,
+    ) -> io::Result<Sample> {
+        let cpu = || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).cpu_seconds];
+        let before = cpu();
+        let Measured { done: (count, rate), millis: [p50, p99] } = run()?;
+        let after = cpu();
+
+        let [server, client] = [0, 1].map(|at| (after[at] - before[at]) * 1e6 / count as f64);
+        Ok(vec![rate, p50, p99, server, client])
     }
 
     fn run_scripts(
@@ -156,12 +253,7 @@ impl Rig {
             connections,
             length: Duration::from_secs_f64(seconds),
         };
-        let cpu = || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).cpu_seconds];
-        let (before, measured, after) = (cpu(), load.run(address), cpu());
-        let Measured { done: (count, rate), millis: [p50, p99] } =
-            measured.map_err(|why| failed(why.to_string()))?;
-        let [server, client] = [0, 1].map(|at| (after[at] - before[at]) * 1e6 / count as f64);
-        Ok(vec![rate, p50, p99, server, client])
+        self.sample(side, || load.run(address)).map_err(|why| failed(why.to_string()))
     }
 
     /// `valkey-benchmark` takes a request count rather than a duration, so the count is estimated

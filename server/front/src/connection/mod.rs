@@ -139,6 +139,7 @@ impl<G: Guest> Connection<G> {
     pub fn on_input(&mut self, bytes: &[u8]) {
         if self.ending == Ending::Open {
             self.input.append(bytes);
+            self.is_starved = false;
         }
     }
 

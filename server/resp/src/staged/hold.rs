@@ -8,59 +8,70 @@ use super::lists::Translator;
 use super::{Groups, JobRunner, Setback, Staging, Support, write_row};
 use crate::plan::decoded;
 use crate::shards::{apply_each, outcomes};
-use crate::{Fault, Shards, errors};
+use crate::{Fault, Reply, Shards, errors};
 use bytes::Bytes;
 use futures_lite::future::or;
 use std::time::Duration;
-use wire::cache::ops::When;
-use wire::limits::HOLD_IDLE_MS;
-use wire::message::{CacheHold, CacheRequest, HoldStep};
+use wire::cache::ops::{Op, When};
+use wire::cache::read_rows;
+use wire::cache::redis::Epoch;
+use wire::layout::Layout;
+use wire::limits::{CACHE_ROWS_MAX, HOLD_IDLE_MS};
+use wire::message::{CacheHold, CacheList, CacheRequest, HoldStep};
 use wire::{Call, Code};
 
 const RENEW_EVERY: Duration = Duration::from_millis(HOLD_IDLE_MS as u64 / 4);
+/// The time for which a flush may keep other clients waiting before it commits.
+const FLUSH_WITHIN: Duration = Duration::from_secs(1);
 
-/// A hold's id, and one of the keys that it covers.
-#[derive(Clone, Copy)]
-struct Hold<'a> {
-    id: u64,
+/// A hold, and the client that has it.
+struct Hold<'a, S> {
+    shards: &'a S,
+    epoch: Epoch,
+    /// One of the keys that it covers.
     name: &'a [u8],
+    id: u64,
+}
+
+/// Deletes all keys of a database in the single layout at one moment. Returns false, and has no
+/// effect, if there are too many to find and stage in time.
+///
+/// # Errors
+/// The reply if a request has failed.
+pub async fn flush(
+    shards: &impl Shards,
+    layout: Layout,
+    epoch: Epoch,
+    database: u8,
+) -> Result<bool, Reply> {
+    let prefix = epoch.layout().prefix(database);
+    let flushed = async {
+        let hold = Hold::begin(shards, epoch, prefix).await?;
+        let too_late = async {
+            shards.pause(FLUSH_WITHIN).await;
+            Err(Setback::TooLarge)
+        };
+        hold.commit_after(or(hold.stage_deletions(layout.shard(prefix)), too_late)).await
+    };
+
+    match flushed.await {
+        Ok(()) => Ok(true),
+        Err(Setback::Failed(error)) => Err(error),
+        Err(_) => Ok(false),
+    }
 }
 
 impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
     pub(super) async fn run_under_hold(&self, groups: Groups<'_, '_>) -> Result<Vec<u8>, Setback> {
-        let name = groups[0][0].key.name;
-        let begun = self.step(Hold { id: 0, name }, HoldStep::Begin, &[]).await;
-        let [Ok(id)] = begun.and_then(|(_, rows)| outcomes(&rows)).map_err(unapplied)?[..] else {
-            return Err(unapplied(Fault::unreadable()));
-        };
-        let hold = Hold { id, name };
-
-        let renew = async {
-            loop {
-                self.shards.pause(RENEW_EVERY).await;
-                // After a failure, the next step of the work fails too.
-                let _ = self.step(hold, HoldStep::Stage, &[]).await;
-            }
-        };
-        match or(self.evaluate_and_stage(groups, hold), renew).await {
-            Ok((rows, true)) => {
-                let committed = self.step(hold, HoldStep::Commit, &[]).await;
-                committed.map(|_| rows).map_err(|fault| Setback::Failed(fault.into()))
-            }
-            other => {
-                // Wait only briefly, because the hold also ends by itself.
-                let abort = self.step(hold, HoldStep::Abort, &[]);
-                or(async { _ = abort.await }, self.shards.pause(RENEW_EVERY / 4)).await;
-                other.map(|(rows, _)| rows)
-            }
-        }
+        let hold = Hold::begin(self.shards, self.epoch, groups[0][0].key.name).await?;
+        hold.commit_after(self.evaluate_and_stage(groups, &hold)).await
     }
 
     /// Returns the groups' rows, and true if it has staged a write.
     async fn evaluate_and_stage(
         &self,
         groups: Groups<'_, '_>,
-        hold: Hold<'_>,
+        hold: &Hold<'_, S>,
     ) -> Result<(Vec<u8>, bool), Setback> {
         let ran = self.evaluate(groups, hold.id).await?;
         let steps = Vec::from_iter(decoded(&ran.effects));
@@ -70,22 +81,84 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
         let mut translator = Translator::new(&ran, when_keeping);
         let writes =
             steps.iter().filter_map(|it| translator.operation(it)).filter(|it| it.1.writes());
-        let staged = apply_each(writes, |_, list| self.step(hold, HoldStep::Stage, list));
-        let has_writes = !staged.await.map_err(unapplied)?.is_empty();
+        let has_writes = hold.stage(writes).await?;
 
         let mut rows = Vec::new();
         steps.chunk_by(|_, next| next.joins).for_each(|effects| write_row(effects, &mut rows));
         Ok((rows, has_writes))
     }
+}
+
+impl<'a, S: Shards> Hold<'a, S> {
+    async fn begin(shards: &'a S, epoch: Epoch, name: &'a [u8]) -> Result<Hold<'a, S>, Setback> {
+        let hold = Hold { shards, epoch, name, id: 0 };
+        let begun = hold.step(HoldStep::Begin, &[]).await;
+        match begun.and_then(|(_, rows)| outcomes(&rows)).map_err(unapplied)?[..] {
+            [Ok(id)] => Ok(Hold { id, ..hold }),
+            _ => Err(unapplied(Fault::unreadable())),
+        }
+    }
+
+    /// Renews the hold while `work` runs. Commits if that has staged a write, and otherwise aborts.
+    async fn commit_after<T>(
+        &self,
+        work: impl Future<Output = Result<(T, bool), Setback>>,
+    ) -> Result<T, Setback> {
+        let renew = async {
+            loop {
+                self.shards.pause(RENEW_EVERY).await;
+                // After a failure, the next step of the work fails too.
+                let _ = self.step(HoldStep::Stage, &[]).await;
+            }
+        };
+        match or(work, renew).await {
+            Ok((result, true)) => {
+                let committed = self.step(HoldStep::Commit, &[]).await;
+                committed.map(|_| result).map_err(|fault| Setback::Failed(fault.into()))
+            }
+            other => {
+                // Wait only briefly, because the hold also ends by itself.
+                let abort = self.step(HoldStep::Abort, &[]);
+                or(async { _ = abort.await }, self.shards.pause(RENEW_EVERY / 4)).await;
+                other.map(|(result, _)| result)
+            }
+        }
+    }
+
+    /// Stages writes. Returns false if there are none.
+    async fn stage<'w>(
+        &self,
+        writes: impl Iterator<Item = (&'w [u8], Op<&'w [u8]>)>,
+    ) -> Result<bool, Setback> {
+        let staged = apply_each(writes, |_, list| self.step(HoldStep::Stage, list)).await;
+        Ok(!staged.map_err(unapplied)?.is_empty())
+    }
+
+    /// Stages the deletion of each key of a shard that begins with the hold's name.
+    async fn stage_deletions(&self, shard: u32) -> Result<((), bool), Setback> {
+        let mut pages = Vec::new();
+        let mut cursor = 0;
+        while cursor != 0 || pages.is_empty() {
+            let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: self.name };
+            let listed = self.shards.request(Some(shard), CacheRequest::CacheList(list)).await;
+            let (next, page) = listed.map_err(unapplied)?;
+            pages.push(page);
+            cursor = next;
+        }
+
+        let rows: Result<Vec<_>, _> = pages.iter().map(|page| read_rows(page)).collect();
+        let rows = rows.map_err(|_| unapplied(Fault::unreadable()))?;
+        let has_writes = self.stage(rows.iter().flatten().map(|row| (row.key, Op::Delete))).await?;
+        Ok(((), has_writes))
+    }
 
     fn step(
         &self,
-        Hold { id, name }: Hold<'_>,
         step: HoldStep,
         ops: &[u8],
-    ) -> impl Future<Output = Result<(u64, Bytes), Fault>> + use<S, R> {
-        let request =
-            CacheHold { call: Call::NONE, epoch: self.epoch.0, hold: id, step, name, ops };
+    ) -> impl Future<Output = Result<(u64, Bytes), Fault>> + use<S> {
+        let Hold { epoch: Epoch(epoch), name, id, .. } = *self;
+        let request = CacheHold { call: Call::NONE, epoch, hold: id, step, name, ops };
         self.shards.request(None, CacheRequest::CacheHold(request))
     }
 }

@@ -5,6 +5,7 @@ pub mod eviction;
 mod namespaces;
 pub mod ops;
 mod owners;
+mod steps;
 
 use self::eviction::kit_for;
 use super::kit::*;

@@ -25,6 +25,10 @@ const ADD: &str = "local sum = (redis.call('get', KEYS[1]) or 0) + ARGV[1]
 const TRANSFER: &str = "redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) - ARGV[2])
     redis.call('set', ARGV[1], (redis.call('get', ARGV[1]) or 0) + ARGV[2])
     return 0";
+/// A script that only reads if it runs a second time.
+const REPLACE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return 0 end
+    redis.call('set', KEYS[1], ARGV[1])
+    return 1";
 const SUM: &str = "local sum = redis.call('get', KEYS[1]) or 0
     for _, key in ipairs(ARGV) do sum = sum + (redis.call('get', key) or 0) end
     return sum + 0";
@@ -53,6 +57,8 @@ enum Command {
 
     Set(usize, i64),
     Add(usize, i64, Way),
+    /// Sets a key in a script, unless it has that value.
+    Replace(usize, i64),
     Get(usize),
     Delete(usize),
     SetAll(i64),
@@ -195,6 +201,7 @@ impl Caller {
             Command::Set(at, value) => (None, format!("SET {} {value}", key(at))),
             Command::Add(at, amount, Way::Plain) => (None, format!("INCRBY {} {amount}", key(at))),
             Command::Add(at, amount, Way::Script) => (Some(ADD), format!("{} {amount}", key(at))),
+            Command::Replace(at, value) => (Some(REPLACE), format!("{} {value}", key(at))),
             Command::Get(at) => (None, format!("GET {}", key(at))),
             Command::Delete(at) => (None, format!("DEL {}", key(at))),
             Command::SetAll(it) => {
@@ -294,6 +301,9 @@ impl Caller {
                 self.values[at] = Some(value);
                 "OK".into()
             }
+            Command::Replace(at, value) => {
+                u8::from(self.values[at].replace(value) != Some(value)).to_string()
+            }
             Command::SetAll(value) => {
                 self.values.fill(Some(value));
                 "OK".into()
@@ -344,7 +354,8 @@ fn draw(shared: &mut Shared, commands: &mut Vec<Command>) {
     let way = if shared.rng.bool() { Way::Script } else { Way::Plain };
 
     let command = match shared.rng.u32(..64) {
-        0..12 => Command::Set(at, number),
+        0..9 => Command::Set(at, number),
+        9..12 => Command::Replace(at, number),
         12..40 => Command::Add(at, number, Way::Plain),
         40..43 => Command::Add(at, number, Way::Script),
         43..47 => Command::Delete(at),
