@@ -121,7 +121,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 46] = [
+    let expected: [(&str, u64); 48] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -150,6 +150,8 @@ fn the_limits_are_the_documents() {
         ("APPLY_OPS_MAX", limits::APPLY_OPS_MAX as u64),
         ("APPLY_BYTES_MAX", limits::APPLY_BYTES_MAX as u64),
         ("APPLY_TTL_MS_MAX", limits::APPLY_TTL_MS_MAX),
+        ("STEPS_MAX", limits::STEPS_MAX as u64),
+        ("RESULTS_BYTES_MAX", limits::RESULTS_BYTES_MAX as u64),
         ("HOLD_IDLE_MS", limits::HOLD_IDLE_MS.into()),
         ("HOLD_TOTAL_MS", limits::HOLD_TOTAL_MS.into()),
         ("STAGED_BYTES_MAX", limits::STAGED_BYTES_MAX as u64),

@@ -18,9 +18,11 @@ FORMS = [
 RARE = ["APPEND K V", "GETSET K V", "SET K V EX 0", "GET", "PING", "MGET K K"]
 
 
-@pytest.fixture(scope="module", params=LAYOUTS)
+# Below feature level 24, as during an upgrade, the shards run no steps.
+@pytest.fixture(scope="module", params=[*((it, 24) for it in LAYOUTS), ("single", 23), ("spread", 18)], ids=str)
 def shared_cluster(request):
-    with running(SHARDS, layout=request.param) as cluster:
+    layout, level = request.param
+    with running(SHARDS, f"--level-max {level}", layout=layout) as cluster:
         yield cluster
 
 

@@ -198,9 +198,9 @@ impl Batch {
         let connections = self.members.iter().map(|(member, _)| member.connection).collect();
         let list = Rc::get_mut(&mut self.list).expect("it has not been sent");
 
-        // An emulation runs at least one part, so a single one never goes back.
-        let steps = match self.members.len() {
-            1 => std::mem::take(&mut list.steps),
+        // A staged part may be large, and never goes back to its connection.
+        let steps = match list.kind {
+            Kind::Staged => std::mem::take(&mut list.steps),
             _ => list.steps.clone(),
         };
         let limit = (list.kind != Kind::Staged).then_some(limit);

@@ -60,7 +60,9 @@ impl<L> Tenant<L> {
         let sent = &self.lanes[ticket.lane].sent;
         let at = sent.iter().position(|batch| batch.flight == Flight::Emulated(ticket.batch));
 
+        let is_staged = Kind::of_lane(ticket.lane).0 == Kind::Staged;
         let result = match &result {
+            Ok(rows) if rows.is_empty() && is_staged => Err(Failure::Refused(errors::MOVED)),
             Ok(rows) => Ok((&rows[..], &[][..])),
             Err(error) if errors::is_timeout(error) => Err(Failure::Unknown(error.clone())),
             Err(error) => Err(Failure::Refused(error.clone())),

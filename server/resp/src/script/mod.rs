@@ -30,6 +30,8 @@ use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX};
 /// The maximum size of the values that a group reads, of those that it writes, and of its results,
 /// in bytes.
 pub const GROUP_BYTES_MAX: usize = 64 << 20;
+/// The same for a group that a leader runs. A larger one is staged, which reserves its memory.
+const ENTRY_GROUP_BYTES_MAX: usize = 4 << 20;
 /// The time after which a job starts no further group, so that the finished ones are answered.
 const JOB_TIME: Duration = Duration::from_millis(50);
 /// The size of the values that a job has loaded after which it starts no further group, in bytes.
@@ -112,7 +114,11 @@ pub fn run(
     fetch: &mut Fetch<'_>,
 ) -> Option<Vec<Effects>> {
     let Job { rights, now, mark, keys, requests, .. } = job;
-    let overlay = Overlay::new(now, mark, keys, fetch);
+    let mut overlay = Overlay::new(now, mark, keys, fetch);
+    if purpose == Purpose::Entry {
+        overlay.group_bytes_max = ENTRY_GROUP_BYTES_MAX;
+    }
+
     let plan = Plan::default();
     let mut runner =
         Runner { purpose, rights: &rights, interpreter, overlay, plan, has_run: false };
@@ -274,7 +280,11 @@ impl Runner<'_, '_> {
     fn stop_for(&self, halt: Halt<Refusal>) -> Stop {
         match halt {
             Halt::Changed => Stop::With(Status::Changed),
-            Halt::Exceeded if self.purpose == Purpose::Entry => Stop::With(Status::Declined),
+            Halt::Exceeded | Halt::Unavailable(Refusal::ReadTooMuch | Refusal::WroteTooMuch)
+                if self.purpose == Purpose::Entry =>
+            {
+                Stop::With(Status::Declined)
+            }
             Halt::Exceeded | Halt::Unavailable(Refusal::ReadTooMuch) => {
                 Stop::Failed(errors::REPLY_TOO_LARGE)
             }

@@ -1,6 +1,6 @@
 //! A job's private copy of its keys. It records what the running group has read and written.
 
-use super::{Fetch, GROUP_BYTES_MAX};
+use super::Fetch;
 use keyspace::job::Copy;
 use keyspace::{Budget, Draft, Entries, Group, Halt, Stored};
 use std::collections::BTreeMap;
@@ -29,6 +29,8 @@ pub(super) struct Overlay<'f> {
     loaded_bytes: usize,
     loaded_before_group: usize,
     written_bytes: usize,
+    /// The limit on what a group loads, and on what it writes.
+    pub group_bytes_max: usize,
 }
 
 struct Slot {
@@ -79,6 +81,7 @@ impl<'f> Overlay<'f> {
             loaded_bytes: 0,
             loaded_before_group: 0,
             written_bytes: 0,
+            group_bytes_max: super::GROUP_BYTES_MAX,
         };
 
         for (name, copy) in keys {
@@ -113,7 +116,7 @@ impl<'f> Overlay<'f> {
                 self.store(draft);
             }
         }
-        if self.written_bytes > GROUP_BYTES_MAX {
+        if self.written_bytes > self.group_bytes_max {
             return Err(Halt::Unavailable(Refusal::WroteTooMuch));
         }
         Ok(())
@@ -284,7 +287,7 @@ impl Entries for Overlay<'_> {
         }
 
         if self.slots[at].state.entry.is_none() {
-            if self.loaded_bytes - self.loaded_before_group > GROUP_BYTES_MAX {
+            if self.loaded_bytes - self.loaded_before_group > self.group_bytes_max {
                 return Err(Refusal::ReadTooMuch);
             }
             let copy = (self.fetch)(name).ok_or(Refusal::Cancelled)?;
