@@ -102,6 +102,15 @@ pub enum ScriptOrder {
     Cancel(RoundId),
 }
 
+/// A message from the thread that runs a round of scripts.
+#[derive(Clone, Copy, Debug)]
+pub enum ScriptEvent<'a> {
+    /// The round waits for this key.
+    Asks(&'a [u8]),
+    /// The round has ended, with effects for each of its requests.
+    Ended(&'a [job::Effects]),
+}
+
 /// The error for a cluster feature level that this node does not support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("E206 the cluster's feature level is {}, but this node supports only levels up to {known}. Start the newer version, without --level-max", LevelDisplay(*.level))]

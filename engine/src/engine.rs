@@ -28,7 +28,7 @@ mod splits;
 mod tests;
 
 use crate::budget::ledger::Ledger;
-use crate::effects::{Effects, PageJob};
+use crate::effects::{Effects, PageJob, RoundId, ScriptEvent};
 use crate::entry;
 use crate::health::{Ailment, Monitor};
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position, RestoreMark};
@@ -58,7 +58,7 @@ use pacing::Pacing;
 pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
 pub use damaged::DamagedReplica;
-pub use input::{Budgets, Input, ScriptEvent};
+pub use input::{Budgets, Input};
 use notifications::Notifications;
 pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
@@ -441,11 +441,7 @@ impl Engine {
                 self.with_shard(now, group, effects, |it, _| it.replica.on_snapshot_read(piece))
             }
             Input::PieceRead { read, bytes } => self.on_piece_read(now, read, bytes, effects),
-            Input::Script(round, event) => {
-                self.with_shard(now, round.group, effects, |it, step| {
-                    it.on_script_event(step, round.number, event)
-                })
-            }
+            Input::Script(round, event) => self.on_script_event(now, round, event, effects),
             Input::PageSaved { group, page } => {
                 self.with_shard(now, group, effects, |shard, _| shard.replica.on_page_saved(page))
             }
@@ -472,6 +468,19 @@ impl Engine {
             Input::FilesLost => self.on_files_lost(now),
             Input::Tick => self.on_tick(now, effects),
         }
+    }
+
+    #[cold]
+    fn on_script_event(
+        &mut self,
+        now: Time,
+        round: RoundId,
+        event: ScriptEvent<'_>,
+        effects: &mut Effects,
+    ) {
+        self.with_shard(now, round.group, effects, |shard, step| {
+            shard.on_script_event(step, round.number, event)
+        });
     }
 
     #[inline]

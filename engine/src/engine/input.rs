@@ -2,6 +2,7 @@
 
 use crate::budget::node::{Footprint, Measurement};
 use crate::effects::EngineUpdate;
+use crate::effects::{RoundId, ScriptEvent};
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId};
 use crate::outage::BootId;
 use crate::shard::step::QueueBudget;
@@ -250,16 +251,7 @@ pub enum Input<'a> {
     /// Time has passed. Send this no later than [`Engine::wake_at`](super::Engine::wake_at).
     Tick,
     /// A message from the thread that runs a round of scripts.
-    Script(crate::effects::RoundId, ScriptEvent<'a>),
-}
-
-/// A message from the thread that runs a round of scripts.
-#[derive(Clone, Copy, Debug)]
-pub enum ScriptEvent<'a> {
-    /// The round waits for this key.
-    Asks(&'a [u8]),
-    /// The round has ended, with effects for each of its requests.
-    Ended(&'a [keyspace::job::Effects]),
+    Script(RoundId, ScriptEvent<'a>),
 }
 
 impl<'a> Input<'a> {

@@ -42,7 +42,7 @@ pub use step::{Shared, Step};
 use crate::budget::Grant;
 use crate::budget::accounts::Statement;
 use crate::effects::Note;
-use crate::engine::ScriptEvent;
+use crate::effects::ScriptEvent;
 use crate::entry::NOOP_BYTES_MAX;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
 use crate::level::Level;

@@ -4,10 +4,10 @@
 //!
 //! # How it works
 //!
-//! A [`Connection`] parses its input. A command on keys becomes one group of steps for each hash tag
-//! that it uses, which is called a *part* of the command. The parts of all connections of a
-//! [`Tenant`] collect in *batches*. Each batch is one request to a shard, which the client library's
-//! core routes and retries.
+//! A [`Connection`] parses its input. A command on keys becomes one group of steps for each hash
+//! tag that it uses, which is called a *part* of the command. The parts of all connections of a
+//! [`Tenant`] collect in *batches*. Each batch is one request to a shard, which the client
+//! library's core routes and retries.
 //!
 //! A shard may run only the first parts of a batch. The others go back to their connections, which
 //! send them again when they have room for the replies.

@@ -33,13 +33,13 @@ pub mod staged;
 mod tests;
 
 pub use command::{
-    Args, COMMANDS, Command, Context, Eval, Flag, Hello, Keyspace, ReplyMode, ScriptCommand, Spec,
+    Args, COMMANDS, Command, Eval, Flag, Hello, Keyspace, ReplyMode, ScriptCommand, Spec,
 };
 pub use glob::Pattern;
 pub use key::Key;
 pub use number::format_double;
 pub use parse::{Frame, Parser, WORD_BYTES};
-pub use plan::{Plan, Traits, Unit, decoded};
+pub use plan::{Context, Plan, Traits, Unit, decoded};
 pub use reply::{Protocol, Reply, array_header};
 pub use script::GROUP_BYTES_MAX;
 pub use shape::{Form, Shape, next as next_result};

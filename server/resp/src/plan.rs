@@ -1,9 +1,10 @@
 //! The steps into which commands on keys are translated.
 
-use crate::{Context, Key, Reply};
+use crate::{Key, Reply, errors};
 use wire::auth::{Need, Rights};
+use wire::cache::redis::KeyLayout;
 use wire::cache::steps::{self, Action, Step};
-use wire::limits::NAME_BYTES_MAX;
+use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// The capacity that a reused buffer keeps, in bytes.
 const KEPT_BYTES: usize = 64 << 10;
@@ -41,6 +42,43 @@ pub struct Traits {
     pub writes: bool,
     /// True if one is a script.
     pub has_script: bool,
+}
+
+/// The connection state and the time that are needed to parse a command.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Context {
+    /// The selected database.
+    pub database: u8,
+    /// The layout of the databases.
+    pub layout: KeyLayout,
+    /// The Unix time, in microseconds.
+    pub now_us: i64,
+}
+
+impl Context {
+    /// Returns the prefix under which the selected Redis database's keys are stored in the cache.
+    pub fn prefix(self) -> &'static [u8] {
+        self.layout.prefix(self.database)
+    }
+
+    pub(crate) fn now_ms(self) -> i64 {
+        self.now_us / 1000
+    }
+
+    pub(crate) fn key(self, key: &[u8]) -> Result<Key, Reply> {
+        Key::new(self.prefix(), key)
+    }
+
+    /// Fails if a value leaves no room for its key's header. A command with several writes checks
+    /// that first, so that it does not store only some of them.
+    #[inline]
+    pub(crate) fn check_entry(self, key: &[u8], value: &[u8]) -> Result<(), Reply> {
+        let is_short = self.prefix().len() + key.len() <= NAME_BYTES_MAX;
+        if is_short || self.key(key)?.header().len() + value.len() <= VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        Err(errors::ENTRY_TOO_LARGE)
+    }
 }
 
 /// The place of a step in its plan.

@@ -4,7 +4,7 @@
 use crate::script::{self, Call, Interpreter, Purpose, ScriptHost};
 use crate::{Command, Context, Plan, Protocol, Reply, Spec, decoded};
 use bytes::Bytes;
-use keyspace::job::{Effects, Job, Request};
+use keyspace::job::{self, Effects, Job, Request};
 use keyspace::{Budget, Entries, Group, MILLISECOND, Stored};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const NOW: u64 = 7 * MILLISECOND;
 #[derive(Clone, Default, Debug)]
 struct Store {
     /// Every name that has been looked up, with its entry.
-    slots: Vec<(Vec<u8>, Option<Stored<Vec<u8>>>)>,
+    slots: Vec<(Vec<u8>, job::Copy)>,
     mark: u64,
 }
 
@@ -68,7 +68,8 @@ impl Store {
         }
     }
 
-    /// Runs one request for each `EVAL` in `calls`, and returns their effects without applying them.
+    /// Runs one request for each `EVAL` in `calls`, and returns their effects without applying
+    /// them.
     fn evaluate(&self, calls: &[&str], scripts: &mut Scripts) -> Vec<Effects> {
         let request = |(at, line): (usize, &&str)| {
             let mut plan = Plan::default();

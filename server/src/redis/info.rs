@@ -136,6 +136,19 @@ fn human(bytes: u64) -> String {
     }
 }
 
+fn server_section(port: &Port, client: &Registration) -> String {
+    format!(
+        "redis_version:{}\nserver_name:tercet\ntercet_version:{}\ntercet_layout:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\nuptime_in_seconds:{}\n",
+        resp::VERSION,
+        env!("CARGO_PKG_VERSION"),
+        port.keeper.view().epoch.layout(),
+        usize::BITS,
+        std::process::id(),
+        client.local_address().port(),
+        port.site.serving.get().map_or(0, |it| it.facts.started.elapsed().as_secs()),
+    )
+}
+
 /// A line of `INFO commandstats`.
 fn command_line(CommandTotals { name, calls, failed, micros }: CommandTotals) -> String {
     let average = micros as f64 / calls as f64;
@@ -162,16 +175,6 @@ pub async fn info(
         false => Err(errors::SYNTAX),
     };
     let (counters, serving, view) = (&port.site.redis, port.site.serving.get(), port.keeper.view());
-    let server = format!(
-        "redis_version:{}\nserver_name:tercet\ntercet_version:{}\ntercet_layout:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\nuptime_in_seconds:{}\n",
-        resp::VERSION,
-        env!("CARGO_PKG_VERSION"),
-        view.epoch.layout(),
-        usize::BITS,
-        std::process::id(),
-        client.local_address().port(),
-        serving.map_or(0, |it| it.facts.started.elapsed().as_secs()),
-    );
     let stats = format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\ntercet_hot_commands:{}\n{}",
         counters.accepted.get(),
@@ -184,7 +187,7 @@ pub async fn info(
         format!("{}number_of_cached_scripts:{}\n", it.memory(), port.scripts.count())
     };
     let sections = [
-        ("Server", Ok(server)),
+        ("Server", Ok(server_section(port, client))),
         (
             "Clients",
             Ok(format!(

@@ -1,5 +1,5 @@
-//! The Redis port. The `resp` crate defines its commands, and the `front` crate is the state machine
-//! that owns a connection. This module gives them sockets and threads.
+//! The Redis port. The `resp` crate defines its commands, and the `front` crate is the state
+//! machine that owns a connection. This module gives them sockets and threads.
 //!
 //! | thread | module | job |
 //! |---|---|---|
@@ -65,6 +65,8 @@ use wire::limits::SESSION_TTL_MS_MAX;
 /// The time in which a client must finish its TLS handshake and authenticate, where the node
 /// requires that.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// The time after which a client that reads none of its replies is disconnected.
+const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// The state shared by all connections to the Redis port.
 pub struct Port {
@@ -182,8 +184,8 @@ impl Port {
         Conditions { credentials: self.site.guard.generation(), is_serving }
     }
 
-    /// The state of the databases. All commands on keys are refused while the node starts, and while
-    /// the databases are converted.
+    /// The state of the databases. All commands on keys are refused while the node starts, and
+    /// while the databases are converted.
     fn view(&self) -> front::View {
         let layout::View { epoch, support, is_converting } = self.keeper.view();
         let refusal = match self.site.serving.get() {

@@ -230,7 +230,8 @@ impl<'a> Session<'a> {
         Ok(info::hello(self.client, *protocol))
     }
 
-    /// Returns true if the client is logged in. Otherwise its deadline starts, unless it is running.
+    /// Returns true if the client is logged in. Otherwise its deadline starts, unless it is
+    /// running.
     fn note_login(&mut self, protocol: Protocol) -> bool {
         self.client.publish(&self.login.permit.caller, protocol);
 

@@ -3,7 +3,7 @@
 
 use super::guest::Guest;
 use super::session::Session;
-use super::unix_us;
+use super::{STALL_MAX, unix_us};
 use crate::http::{Stream, within};
 use front::core::Moment;
 use front::{Connection, Front, Id};
@@ -14,8 +14,6 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The time after which a client that reads none of its replies is disconnected.
-pub const STALL_MAX: Duration = Duration::from_secs(20);
 /// The maximum time for which a closing connection reads and discards input. Closing a socket with
 /// unread bytes sends a TCP reset, which could make the client lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);

@@ -16,6 +16,7 @@ mod permission;
 mod policy;
 mod rights;
 pub mod rules;
+mod steps;
 #[cfg(test)]
 mod tests;
 

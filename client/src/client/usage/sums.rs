@@ -367,8 +367,8 @@ mod tests {
             Vec::from_iter(usage.entries.iter().map(|it| (it.scope, it.total.unwrap().max)))
         });
 
-        assert_eq!(limits[0], [(Scope::Tenant, 0), (Scope::Namespace, 87)]);
-        assert_eq!(limits[1], [(Scope::Tenant, 0), (Scope::Namespace, 0)]);
+        assert_eq!(limits[0], [(Scope::Tenant, 5), (Scope::Namespace, 87)]);
+        assert_eq!(limits[1], [(Scope::Tenant, 5), (Scope::Namespace, 0)]);
     }
 
     #[test]

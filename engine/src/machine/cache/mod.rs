@@ -41,7 +41,6 @@ mod batch;
 pub(super) mod prefetch;
 
 pub(super) use self::lists::released::{Fetch, List};
-pub use self::lists::results::Results;
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;

@@ -20,8 +20,7 @@
 use super::Leader;
 use super::base::reads::Query;
 use super::base::stage::{Awaited, Proposal, Staged};
-use crate::effects::{RoundId, ScriptOrder};
-use crate::engine::ScriptEvent;
+use crate::effects::{RoundId, ScriptEvent, ScriptOrder};
 use crate::ids::{Index, SessionId};
 use crate::secret::Secret;
 use crate::shard::clients::responder::Hint;

@@ -205,6 +205,13 @@ impl Node {
     }
 }
 
+/// The checkers of a run, with a reference model for each shard.
+fn invariants_of(options: &Options, layout: Layout, conditions: &Conditions) -> Invariants {
+    let shadow = machine_config(CLUSTER, conditions.cache_bytes_max, Secret::new([0x5d; 16]));
+    let clocks_off = conditions.clocks_off_millionths_max.unsigned_abs().into();
+    Invariants::new(options.features, layout, |range| Model::new(shadow, range, clocks_off))
+}
+
 impl World {
     fn new(options: Options) -> World {
         let mut seeds = Random::new(options.seed);
@@ -219,8 +226,6 @@ impl World {
         let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let off = conditions.clocks_off_millionths_max;
         let (clocks, slowest) = Clock::draw(&mut clock_rng, count, off);
-        let shadow = machine_config(CLUSTER, conditions.cache_bytes_max, Secret::new([0x5d; 16]));
-        let new_model = |range| Model::new(shadow, range, off.unsigned_abs().into());
         World {
             options,
             layout,
@@ -268,7 +273,7 @@ impl World {
             outages: outages::Outages::new(options.seed),
             outbox_rng: World::outbox_rng_of(options.seed),
             outbox_count: 0,
-            invariants: Invariants::new(options.features, layout, new_model),
+            invariants: invariants_of(&options, layout, &conditions),
             checked_at: Time(0),
             available: [false; SHARDS_MAX as usize],
             leaders_clocks: [Elapsed::ZERO; SHARDS_MAX as usize],

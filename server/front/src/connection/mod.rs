@@ -17,7 +17,6 @@ mod routing;
 mod table;
 
 pub use answers::SLOW;
-pub(crate) use parts::Part;
 pub(crate) use table::Connections;
 
 use crate::driver::{Errand, Finished, Guest, Id, Login, View};
@@ -260,9 +259,21 @@ impl<G: Guest> Connection<G> {
         if self.is_starved && self.input.unread().is_empty() && self.pending.is_empty() {
             self.skips_until = None;
         }
-        if let Err(error) = self.guest.reserve(self.memory_bytes()) {
+        if let Err(error) = self.reserve_memory() {
             self.refuse(cx.now, error);
         }
+    }
+
+    /// Reserves the buffers. A burst of input can take them past their limit in one step, so an
+    /// unfinished command or transaction must also have room to grow.
+    #[inline]
+    fn reserve_memory(&mut self) -> Result<(), Reply> {
+        let bytes = self.memory_bytes();
+        self.guest.reserve(bytes)?;
+
+        let is_unfinished = self.multi.is_some() || self.parser.is_inside_command();
+        let will_grow = self.is_starved && is_unfinished && !self.is_output_full();
+        if will_grow { self.guest.reserve(bytes + 1) } else { Ok(()) }
     }
 
     #[inline]

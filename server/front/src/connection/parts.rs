@@ -7,9 +7,8 @@ use super::answers::Pending;
 use super::routing::Overlap;
 use super::{Connection, PENDING_BYTES_MAX, Surroundings};
 use crate::driver::Guest;
-use crate::tenant::{Kind, Member, Place, Refusal, Route, target_of};
+use crate::tenant::{Kind, Member, Part, Place, Refusal, Route, target_of};
 use client_core::core::Moment;
-use lua::Script;
 use resp::staged::Support;
 use resp::{GROUP_BYTES_MAX, Plan, Reply, Traits, decoded, errors};
 use std::borrow::Cow;
@@ -26,21 +25,6 @@ const LANES_MAX: usize = 64;
 const TIMED_OUT_AFTER: Duration = Duration::from_secs(3);
 /// The longest time for which a connection's commands are skipped, if they keep arriving.
 const SKIP_FOR: Duration = Duration::from_secs(1);
-
-/// A group of steps, without those steps.
-pub(crate) struct Part {
-    pub traits: Traits,
-    /// The time from which its deadline counts.
-    pub since: Moment,
-    /// The scripts that it may call.
-    pub scripts: Vec<Script>,
-    /// True if its keys may be in different shards.
-    pub may_span: bool,
-    /// True if a shard has stopped before it, perhaps for lack of a script's source.
-    pub is_resent: bool,
-    /// True if a shard has declined it.
-    pub is_declined: bool,
-}
 
 /// The parts of a connection's pending commands, in order.
 #[derive(Default)]
@@ -76,20 +60,6 @@ enum State {
 enum Hindrance {
     Waits(Part),
     Fails(Reply),
-}
-
-impl Part {
-    #[inline]
-    pub fn new(since: Moment, traits: Traits, scripts: Vec<Script>) -> Part {
-        Part { traits, since, scripts, may_span: false, is_resent: false, is_declined: false }
-    }
-
-    /// The size of the sources that a request must bring for the part.
-    #[inline]
-    pub fn sources_bytes(&self) -> usize {
-        let bytes = |script: &Script| size_of::<u32>() + script.source().len();
-        if self.is_resent { self.scripts.iter().map(bytes).sum() } else { 0 }
-    }
 }
 
 impl Parts {
@@ -403,7 +373,7 @@ impl<G: Guest> Connection<G> {
 
     /// Takes the result of a part that was in a lane of `target`, and had `steps`.
     #[inline(always)]
-    pub(crate) fn on_result(
+    pub(super) fn on_result(
         &mut self,
         now: Moment,
         target: usize,
@@ -440,18 +410,18 @@ impl<G: Guest> Connection<G> {
 
     /// Stops counting the steps of a part that has its result.
     #[inline(always)]
-    pub(crate) fn release_steps(&mut self, bytes: usize) {
+    pub(super) fn release_steps(&mut self, bytes: usize) {
         self.parts.steps_bytes -= bytes;
     }
 
     /// Takes back a part that has had no effect, to send it again.
-    pub(crate) fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]) {
+    pub(super) fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]) {
         self.parts.on_landed(target);
         self.parts.put_back(member.number, Part { is_resent: true, ..member.part }, steps.to_vec());
     }
 
     /// Fails the command that waited for a tenant whose client has ended.
-    pub(crate) fn on_tenant_lost(&mut self, now: Moment, error: &Reply) {
+    pub(super) fn on_tenant_lost(&mut self, now: Moment, error: &Reply) {
         if self.parts.unsent == 0 {
             self.prepared = Some(Err(error.clone()));
         }
@@ -460,7 +430,7 @@ impl<G: Guest> Connection<G> {
 
     /// True if a turn could start a command or send a part.
     #[inline(always)]
-    pub(crate) fn has_work(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         !self.is_starved
             || self.skips_until.is_some()
             || self.parts.unsent > 0

@@ -6,9 +6,9 @@
 
 use super::answers::{Answer, Pending};
 use super::commands::Start;
-use super::{Connection, Part, Surroundings};
+use super::{Connection, Surroundings};
 use crate::driver::Guest;
-use crate::tenant::target_of;
+use crate::tenant::{Part, target_of};
 use lua::Script;
 use resp::{Plan, Reply, Spec, Traits, decoded, errors};
 use std::collections::HashMap;

@@ -1,7 +1,10 @@
 //! The connections of a front, and the lists of those that need attention.
 
 use super::Connection;
-use crate::driver::Id;
+use crate::driver::{Guest, Id};
+use crate::tenant::{Member, Recipients};
+use client_core::core::Moment;
+use resp::Reply;
 use std::collections::VecDeque;
 
 pub(crate) struct Connections<G> {
@@ -76,7 +79,7 @@ impl<G> Connections<G> {
 
     /// Has the driver look at a connection.
     #[inline]
-    pub fn note_change(&mut self, id: Id) {
+    fn note_change(&mut self, id: Id) {
         let was_changed = std::mem::replace(&mut self.slots[id.index as usize].is_changed, true);
         if !was_changed {
             self.changed.push(id.index);
@@ -131,5 +134,43 @@ impl<G> Connections<G> {
     #[inline]
     fn slot(&mut self, id: Id) -> Option<&mut Slot<G>> {
         self.slots.get_mut(id.index as usize).filter(|slot| slot.generation == id.generation)
+    }
+}
+
+impl<G: Guest> Recipients for Connections<G> {
+    fn resume(&mut self, id: Id) {
+        self.wake(id);
+    }
+
+    #[inline(always)]
+    fn on_result(
+        &mut self,
+        now: Moment,
+        target: usize,
+        member: &Member,
+        (bytes, steps): (usize, &[u8]),
+        result: Result<&[u8], Reply>,
+    ) {
+        let id = member.connection;
+        let Some(connection) = self.get(id) else { return };
+        connection.release_steps(bytes);
+        connection.on_result(now, target, member, steps, result);
+
+        if connection.has_work() {
+            self.wake(id);
+        }
+        self.note_change(id);
+    }
+
+    fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]) {
+        if let Some(connection) = self.wake(member.connection) {
+            connection.on_returned(target, member, steps);
+        }
+    }
+
+    fn on_tenant_lost(&mut self, now: Moment, id: Id, error: &Reply) {
+        if let Some(connection) = self.wake(id) {
+            connection.on_tenant_lost(now, error);
+        }
     }
 }

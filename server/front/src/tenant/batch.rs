@@ -2,9 +2,9 @@
 
 use super::replies::Failure;
 use super::{Kind, Route};
-use crate::connection::Part;
 use crate::driver::{Emulation, Id, Ticket};
 use client_core::core::{CallId, Moment, Reply, SessionId, ShardRequest};
+use lua::Script;
 use resp::Traits;
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -27,6 +27,9 @@ const RESULTS_MAX: u32 = 256;
 /// The capacity that a reused buffer keeps, in bytes.
 const KEPT_BYTES: usize = 64 << 10;
 
+/// The rows of a batch, and the node's reason for a lack of room.
+type OwnedRows = (Vec<u8>, Vec<u8>);
+
 /// Parts that share a request.
 #[derive(Default)]
 pub(super) struct Batch {
@@ -40,9 +43,23 @@ pub(super) struct Batch {
     /// The time from which the deadline of its oldest part counts.
     pub since: Moment,
     pub flight: Flight,
-    /// The result and the node's reason for a lack of room, if they came before those of an earlier
-    /// batch.
-    pub early: Option<Result<(Vec<u8>, Vec<u8>), Failure>>,
+    /// Its result, if that came before the result of an earlier batch.
+    pub early: Option<Result<OwnedRows, Failure>>,
+}
+
+/// A group of steps, without those steps.
+pub(crate) struct Part {
+    pub traits: Traits,
+    /// The time from which its deadline counts.
+    pub since: Moment,
+    /// The scripts that it may call.
+    pub scripts: Vec<Script>,
+    /// True if its keys may be in different shards.
+    pub may_span: bool,
+    /// True if a shard has stopped before it, perhaps for lack of a script's source.
+    pub is_resent: bool,
+    /// True if a shard has declined it.
+    pub is_declined: bool,
 }
 
 /// A part in a batch.
@@ -84,6 +101,20 @@ struct List {
     name: Vec<u8>,
     steps: Vec<u8>,
     sources: Vec<u8>,
+}
+
+impl Part {
+    #[inline]
+    pub fn new(since: Moment, traits: Traits, scripts: Vec<Script>) -> Part {
+        Part { traits, since, scripts, may_span: false, is_resent: false, is_declined: false }
+    }
+
+    /// The size of the sources that a request must bring for the part.
+    #[inline]
+    pub fn sources_bytes(&self) -> usize {
+        let bytes = |script: &Script| size_of::<u32>() + script.source().len();
+        if self.is_resent { self.scripts.iter().map(bytes).sum() } else { 0 }
+    }
 }
 
 impl Default for List {

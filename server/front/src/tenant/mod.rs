@@ -9,13 +9,13 @@ mod replies;
 mod table;
 
 pub use batch::Ask;
-pub(crate) use batch::Member;
+pub(crate) use batch::{Member, Part};
 pub(crate) use table::Tenants;
 
-use crate::connection::{Connections, Part};
-use crate::driver::{Emulation, Guest, Id, Ticket};
+use crate::driver::{Emulation, Id, Ticket};
 use batch::{Batch, COLLECTS_FOR, Flight};
 use client_core::core::{Caller, Core, Moment, SessionKey, ShardRequest, Submission};
+use resp::Reply;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -66,6 +66,29 @@ pub struct Tenant<L> {
     used_at: Moment,
     /// True once it takes no more parts.
     is_retired: bool,
+}
+
+/// The connections whose parts a tenant sends. Each method ignores one that has been removed.
+pub(crate) trait Recipients {
+    /// Has the next turn look at a connection.
+    fn resume(&mut self, id: Id);
+
+    /// Takes the result of a part that was in a lane of `target`. `steps` has the size of its
+    /// steps, and those steps unless an emulation has taken them.
+    fn on_result(
+        &mut self,
+        now: Moment,
+        target: usize,
+        member: &Member,
+        steps: (usize, &[u8]),
+        result: Result<&[u8], Reply>,
+    );
+
+    /// Takes back a part that has had no effect, to send it again.
+    fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]);
+
+    /// Fails the command for which a connection has waited, because the tenant's client has ended.
+    fn on_tenant_lost(&mut self, now: Moment, id: Id, error: &Reply);
 }
 
 /// The kind of a lane.
@@ -288,7 +311,7 @@ impl<L> Tenant<L> {
 
     /// Runs the core's timers, and wakes the connections that waited for the topology.
     #[inline]
-    fn tick<G: Guest>(&mut self, now: Moment, connections: &mut Connections<G>) {
+    fn tick(&mut self, now: Moment, connections: &mut impl Recipients) {
         if self.core.wake_at() <= now {
             self.core.tick(now);
         }
@@ -305,9 +328,9 @@ impl<L> Tenant<L> {
         !self.waiters.is_empty() && self.in_flight == 0 && self.core.map().is_some()
     }
 
-    fn wake_waiters<G>(&mut self, connections: &mut Connections<G>) {
+    fn wake_waiters(&mut self, connections: &mut impl Recipients) {
         for waiter in self.waiters.drain(..) {
-            connections.wake(waiter);
+            connections.resume(waiter);
         }
     }
 

@@ -1,9 +1,8 @@
 //! Passes the result of a batch to the connections of its parts.
 
 use super::batch::{Batch, Flight};
-use super::{Ask, Kind, Tenant};
-use crate::connection::Connections;
-use crate::driver::{Guest, Ticket};
+use super::{Ask, Kind, Recipients, Tenant};
+use crate::driver::Ticket;
 use client_core::core::{self, Finished, LinkId, Moment, Outcome};
 use resp::{Reply, errors};
 use std::time::Duration;
@@ -33,13 +32,13 @@ type Rows<'a> = (&'a [u8], &'a [u8]);
 
 impl<L> Tenant<L> {
     #[inline]
-    pub(crate) fn on_frame<G: Guest>(
+    pub(crate) fn on_frame(
         &mut self,
         now: Moment,
         link: LinkId,
         header: &Header,
         body: &[u8],
-        connections: &mut Connections<G>,
+        connections: &mut impl Recipients,
     ) {
         if let Some(finished) = self.core.on_frame(now, link, header, body) {
             self.on_finished(now, finished, body, connections);
@@ -47,12 +46,12 @@ impl<L> Tenant<L> {
         self.collect_finished(now, connections);
     }
 
-    pub(crate) fn on_emulated<G: Guest>(
+    pub(crate) fn on_emulated(
         &mut self,
         now: Moment,
         ticket: Ticket,
         result: Result<Vec<u8>, Reply>,
-        connections: &mut Connections<G>,
+        connections: &mut impl Recipients,
     ) {
         if ticket.tenant_number != self.number {
             return;
@@ -71,11 +70,11 @@ impl<L> Tenant<L> {
     }
 
     /// Fails all parts, because the core has ended. Returns the driver's data.
-    pub(crate) fn end<G: Guest>(
+    pub(crate) fn end(
         mut self,
         now: Moment,
         error: &Reply,
-        connections: &mut Connections<G>,
+        connections: &mut impl Recipients,
     ) -> L {
         for (at, lane) in self.lanes.iter_mut().enumerate() {
             for mut batch in lane.sent.drain(..) {
@@ -88,31 +87,25 @@ impl<L> Tenant<L> {
 
         // Without the error, they would make another tenant, and wait again.
         for waiter in self.waiters {
-            if let Some(connection) = connections.wake(waiter) {
-                connection.on_tenant_lost(now, error);
-            }
+            connections.on_tenant_lost(now, waiter, error);
         }
         self.links
     }
 
     #[inline]
-    pub(super) fn collect_finished<G: Guest>(
-        &mut self,
-        now: Moment,
-        connections: &mut Connections<G>,
-    ) {
+    pub(super) fn collect_finished(&mut self, now: Moment, connections: &mut impl Recipients) {
         while let Some(finished) = self.core.next_finished() {
             self.on_finished(now, finished, &[], connections);
         }
     }
 
     /// Handles the end of a call. `body` is that of its reply.
-    fn on_finished<G: Guest>(
+    fn on_finished(
         &mut self,
         now: Moment,
         finished: Finished<'_, Ask>,
         body: &[u8],
-        connections: &mut Connections<G>,
+        connections: &mut impl Recipients,
     ) {
         // Dropping the request lets the batch reuse its buffers.
         let Finished { call, ask, outcome } = finished;
@@ -137,13 +130,13 @@ impl<L> Tenant<L> {
     }
 
     /// Ends a lane's batch. In a lane of writes, it is the oldest.
-    fn finish<G: Guest>(
+    fn finish(
         &mut self,
         now: Moment,
         lane: usize,
         at: usize,
         result: Result<Rows<'_>, Failure>,
-        connections: &mut Connections<G>,
+        connections: &mut impl Recipients,
     ) {
         let (kind, _) = Kind::of_lane(lane);
         let mut batch = self.take_sent(lane, at);
@@ -178,12 +171,12 @@ impl<L> Tenant<L> {
     /// Ends the batches that follow one that was not applied whole. Each of them can be applied
     /// only after all of that one.
     #[cold]
-    fn end_followers<G: Guest>(
+    fn end_followers(
         &mut self,
         now: Moment,
         lane: usize,
         cause: &Failure,
-        connections: &mut Connections<G>,
+        connections: &mut impl Recipients,
     ) {
         let mut cause = match cause {
             Failure::Unknown(_) => cause.clone(),
@@ -255,19 +248,18 @@ fn rows_of<'f>(outcome: Outcome<'f>, body: &'f [u8]) -> Result<Rows<'f>, Failure
 /// Gives each part of a batch its row, or sends it back if it has none. Returns true if the shard
 /// has run all of them.
 #[inline]
-fn deliver<G: Guest>(
+fn deliver(
     now: Moment,
     lane: usize,
     batch: &mut Batch,
     (rows, explanation): Rows<'_>,
-    connections: &mut Connections<G>,
+    connections: &mut impl Recipients,
 ) -> bool {
     let (_, target) = Kind::of_lane(lane);
     let mut rows = Row::each(rows).map(|row| row.expect("a shard sends valid rows"));
     let mut is_whole = true;
 
     for (mut member, bytes, steps) in batch.drain() {
-        let id = member.connection;
         let row = rows.next();
         let result = row.and_then(|Row { status, results }| match status {
             Status::Done => Some(Ok(results)),
@@ -278,43 +270,32 @@ fn deliver<G: Guest>(
         });
         is_whole &= result.is_some();
 
-        let Some(connection) = connections.get(id) else { continue };
         match result {
-            Some(result) => {
-                connection.release_steps(bytes);
-                connection.on_result(now, target, &member, steps, result);
-            }
+            Some(result) => connections.on_result(now, target, &member, (bytes, steps), result),
             None => {
                 member.part.is_declined = row.is_some();
-                connection.on_returned(target, member, steps);
+                connections.on_returned(target, member, steps);
             }
         }
-
-        if connection.has_work() {
-            connections.wake(id);
-        }
-        connections.note_change(id);
     }
     is_whole
 }
 
 /// Gives all parts of a batch its failure.
 #[cold]
-fn fail<G: Guest>(
+fn fail(
     now: Moment,
     lane: usize,
     batch: &mut Batch,
     failure: &Failure,
-    connections: &mut Connections<G>,
+    connections: &mut impl Recipients,
 ) {
     let (_, target) = Kind::of_lane(lane);
     for (member, bytes, steps) in batch.drain() {
-        let Some(connection) = connections.wake(member.connection) else { continue };
         match failure {
-            Failure::Repeats => connection.on_returned(target, member, steps),
+            Failure::Repeats => connections.on_returned(target, member, steps),
             Failure::Refused(error) | Failure::Unknown(error) => {
-                connection.release_steps(bytes);
-                connection.on_result(now, target, &member, steps, Err(error.clone()));
+                connections.on_result(now, target, &member, (bytes, steps), Err(error.clone()));
             }
         }
     }

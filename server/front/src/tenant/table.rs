@@ -1,9 +1,8 @@
-//! The tenants of a front. One is made when its principal first needs it, and is retired when it has
-//! been idle for a while.
+//! The tenants of a front. One is made when its principal first needs it, and is retired when it
+//! has been idle for a while.
 
-use super::Tenant;
-use crate::connection::Connections;
-use crate::driver::{Emulation, Guest, Setup};
+use super::{Recipients, Tenant};
+use crate::driver::{Emulation, Setup};
 use client_core::core::{Core, Moment};
 use resp::Reply;
 use std::collections::{BTreeMap, VecDeque};
@@ -79,7 +78,7 @@ impl<L: Default> Tenants<L> {
 
     /// Runs the tenants' timers, and retires those that are no longer used.
     #[inline]
-    pub fn before_commands<G: Guest>(&mut self, now: Moment, connections: &mut Connections<G>) {
+    pub fn before_commands(&mut self, now: Moment, connections: &mut impl Recipients) {
         for tenant in self.slots.iter_mut().flatten() {
             tenant.tick(now, connections);
             if now >= tenant.used_at + IDLE_MAX && tenant.is_idle() {
@@ -90,7 +89,7 @@ impl<L: Default> Tenants<L> {
 
     /// Submits the batches that are due.
     #[inline]
-    pub fn after_commands<G: Guest>(&mut self, now: Moment, connections: &mut Connections<G>) {
+    pub fn after_commands(&mut self, now: Moment, connections: &mut impl Recipients) {
         for tenant in self.slots.iter_mut().flatten() {
             tenant.send_due(now);
             tenant.collect_finished(now, connections);

@@ -1,5 +1,5 @@
-//! Operations on constants, with the results that Lua has. Each returns `None` where Lua would raise
-//! an error.
+//! Operations on constants, with the results that Lua has. Each returns `None` where Lua would
+//! raise an error.
 
 use resp::Reply;
 

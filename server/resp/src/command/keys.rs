@@ -1,8 +1,8 @@
 //! The commands on keys of any type: expiry, deletion, renaming and listing.
 
 use super::strings::{number, one};
-use super::{Args, Command, Context, Keyspace, Parsed, integer, is};
-use crate::{Form, Pattern, Plan, Reply, errors};
+use super::{Args, Command, Keyspace, Parsed, integer, is};
+use crate::{Context, Form, Pattern, Plan, Reply, errors};
 use wire::cache::ops::{TtlWhen, When};
 use wire::cache::steps::Action;
 use wire::limits::APPLY_TTL_MS_MAX;

@@ -13,8 +13,6 @@ pub use table::{COMMANDS, Flag, Spec};
 use crate::{Key, Pattern, Protocol, Reply, Shape, errors};
 use bytes::Bytes;
 use wire::cache::ops;
-use wire::cache::redis::KeyLayout;
-use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Words of a command, which borrow from the client's input.
 pub type Args<'a> = &'a [&'a [u8]];
@@ -114,43 +112,6 @@ pub struct Hello {
     pub auth: Option<(Bytes, Bytes)>,
     /// The connection's name.
     pub name: Option<Bytes>,
-}
-
-/// The connection state and the time that are needed to parse a command.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Context {
-    /// The selected database.
-    pub database: u8,
-    /// The layout of the databases.
-    pub layout: KeyLayout,
-    /// The Unix time, in microseconds.
-    pub now_us: i64,
-}
-
-impl Context {
-    /// Returns the prefix under which the selected Redis database's keys are stored in the cache.
-    pub fn prefix(self) -> &'static [u8] {
-        self.layout.prefix(self.database)
-    }
-
-    fn now_ms(self) -> i64 {
-        self.now_us / 1000
-    }
-
-    fn key(self, key: &[u8]) -> Result<Key, Reply> {
-        Key::new(self.prefix(), key)
-    }
-
-    /// Fails if a value leaves no room for its key's header. A command with several writes checks
-    /// that first, so that it does not store only some of them.
-    #[inline]
-    fn check_entry(self, key: &[u8], value: &[u8]) -> Result<(), Reply> {
-        let is_short = self.prefix().len() + key.len() <= NAME_BYTES_MAX;
-        if is_short || self.key(key)?.header().len() + value.len() <= VALUE_BYTES_MAX {
-            return Ok(());
-        }
-        Err(errors::ENTRY_TOO_LARGE)
-    }
 }
 
 type Parsed = Result<Command, Reply>;

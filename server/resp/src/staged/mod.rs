@@ -2,9 +2,9 @@
 //! that its shard has declined or that exceeds one request, and for all groups below level 24.
 //!
 //! Plain writes are translated into a list of operations. Any other group runs here, on fetched
-//! entries, as a leader's [scripts](crate::script) do. Its effects are committed as one list, with a
-//! check of each key. If they exceed that, or keep meeting conflicts, the group runs again under a
-//! [hold](hold), which keeps other clients away while its writes are staged.
+//! entries, as a leader's [scripts](crate::script) do. Its effects are committed as one list, with
+//! a check of each key. If they exceed that, or keep meeting conflicts, the group runs again under
+//! a [hold](hold), which keeps other clients away while its writes are staged.
 //!
 //! # Invariants
 //!
@@ -128,8 +128,8 @@ struct Reads {
 }
 
 impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
-    /// Runs the first groups of encoded steps, and returns their rows. There is at least one, unless
-    /// a split has separated the keys, which must then be routed again.
+    /// Runs the first groups of encoded steps, and returns their rows. There is at least one,
+    /// unless a split has separated the keys, which must then be routed again.
     ///
     /// # Errors
     /// The reply for all groups, if a request has failed.

@@ -12,8 +12,7 @@ pub mod mail;
 mod rounds;
 
 use super::guest::{Guest, Work};
-use super::starting::STALL_MAX;
-use super::{Conditions, Port, failure, layout, unix_us};
+use super::{Conditions, Port, STALL_MAX, failure, layout, unix_us};
 use async_channel::Receiver;
 use engine::ids::ConnId;
 use engine::time::Time;
@@ -174,8 +173,8 @@ impl Host {
         guest.conn
     }
 
-    /// Closes the connections that have stalled, takes back buffers that the pool needs, and has the
-    /// callers checked again whose credentials have expired.
+    /// Closes the connections that have stalled, takes back buffers that the pool needs, and has
+    /// the callers checked again whose credentials have expired.
     #[cold]
     fn check(&mut self, io: &mut FrontIo<'_>) {
         let now = io.now;

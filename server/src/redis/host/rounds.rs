@@ -4,8 +4,7 @@
 use super::mail::Message;
 use crate::redis::workers::{Owner, Source, Worker};
 use crate::redis::{Port, interpreter};
-use engine::effects::{RoundId, ScriptOrder};
-use engine::engine::ScriptEvent;
+use engine::effects::{RoundId, ScriptEvent, ScriptOrder};
 use keyspace::job::{self, Effects, Job};
 use node::data_plane::FrontIo;
 use resp::script::Purpose;

@@ -35,6 +35,7 @@ impl Node {
     /// Returns the only order that the leader has given.
     fn script_order(&mut self) -> ScriptOrder {
         self.turn();
+        self.pass(Duration::from_millis(10));
         assert_eq!(self.effects.scripts.len(), 1, "{:?}", self.effects.scripts);
         self.effects.scripts.remove(0)
     }

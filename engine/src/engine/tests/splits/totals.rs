@@ -451,7 +451,7 @@ impl Site {
 
         let leaders =
             (0..self.shards()).filter_map(|it| self.cluster.leader(GroupId::of_shard(it)));
-        leaders.map(|it| it.state().status().cache_entries as u64).sum()
+        leaders.map(|it| it.state().status().cache_entries).sum()
     }
 }
 

@@ -203,8 +203,8 @@ impl Cache {
     /// Adds a list of writes to the hold at `index`. Each write's result is 1 if its key exists
     /// now, and otherwise 0.
     fn stage(&mut self, registry: &mut SessionRegistry, index: usize, list: &[u8]) -> Verdict {
-        // Only writes whose effect does not depend on the stored value can be staged. One that keeps
-        // a TTL has no effect if its key expires first.
+        // Only writes whose effect does not depend on the stored value can be staged. One that
+        // keeps a TTL has no effect if its key expires first.
         let is_blind = |op: Op<&[u8]>| match op {
             Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always) => true,
             Op::Put(_, Ttl::Keep, When::Present) => registry.rules().steps,

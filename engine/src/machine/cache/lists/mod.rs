@@ -10,7 +10,6 @@
 
 pub(super) mod released;
 pub(super) mod removals;
-pub(in crate::machine) mod results;
 mod steps;
 
 use super::budget::Growth;

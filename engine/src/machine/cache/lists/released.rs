@@ -1,6 +1,6 @@
-//! The lists of operations of feature levels 18 and 22 (`CacheApply`, `CacheExecute`), and the reads
-//! that precede them (`CacheFetch`, `CacheFetchIn`). The Redis port uses them below level 24, and
-//! for groups that exceed one entry.
+//! The lists of operations of feature levels 18 and 22 (`CacheApply`, `CacheExecute`), and the
+//! reads that precede them (`CacheFetch`, `CacheFetchIn`). The Redis port uses them below level 24,
+//! and for groups that exceed one entry.
 //!
 //! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first
 //! evaluated without changing the cache. If its checks hold and the cache has room for the result,

@@ -9,7 +9,6 @@
 //!   script may have seen that group's writes.
 //! - A call's results are remembered for its retries, within a limit for the whole shard.
 
-use super::results::Results;
 use super::{Change, Pending, has_every_key};
 use crate::ids::SessionId;
 use crate::limits::{REMEMBERED_FREE_BYTES, STEPS_WORK_BYTES_MAX};
@@ -17,7 +16,7 @@ use crate::machine::cache::{Cache, CacheEntry, Lookup};
 use crate::machine::collections::table::Probe;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::{CallStatus, SessionRegistry};
-use crate::machine::{Outcome, View};
+use crate::machine::{Outcome, Results, View};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::slice;

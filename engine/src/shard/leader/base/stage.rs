@@ -2,8 +2,8 @@
 //!
 //! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make
 //! room, for a loan, for scripts, for a leadership transfer to end, or for a write whose commit it
-//! can share. It leaves the stage in one of three ways: it is proposed, it is refused, or its caller is
-//! redirected to the new leader.
+//! can share. It leaves the stage in one of three ways: it is proposed, it is refused, or its
+//! caller is redirected to the new leader.
 //!
 //! # How it works
 //!

@@ -18,9 +18,8 @@ use engine::time::Time;
 use wire::auth::Quota;
 use wire::cache::steps::{self, Action, Step};
 use wire::message::{
-    CacheAnnounce, CacheApply, CacheCommands, CacheExecute, CacheFetch, CacheFetchIn, CacheFollow,
-    CacheHold, CacheQueries, CacheRequest, CacheScripts, CacheWriteBack, LockCancelAs,
-    LockHandOver, LockWatch, OwnerRenew,
+    CacheAnnounce, CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheFollow, CacheHold,
+    CacheRequest, CacheWriteBack, LockCancelAs, LockHandOver, LockWatch, OwnerRenew,
 };
 use wire::request::{Facts, Family};
 use wire::{Code, HEADER_BYTES, Request};
@@ -80,11 +79,7 @@ fn weight_of(request: &Request<'_>) -> u32 {
             CacheRequest::CacheFetch(CacheFetch { more, .. })
             | CacheRequest::CacheFetchIn(CacheFetchIn { more, .. }),
         ) => 1 + wire::cache::read_keys(more).map_or(0, |keys| keys.len() as u32),
-        Request::Cache(
-            CacheRequest::CacheCommands(CacheCommands { steps, .. })
-            | CacheRequest::CacheQueries(CacheQueries { steps, .. })
-            | CacheRequest::CacheScripts(CacheScripts { steps, .. }),
-        ) => {
+        _ if let Some(steps) = super::rules::steps_of(request) => {
             let is_charged =
                 |step: &Step<'_>| !step.is_conditional && step.action != Action::Declare;
             steps::each(steps).flatten().filter(is_charged).count().max(1) as u32

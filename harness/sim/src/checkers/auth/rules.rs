@@ -92,14 +92,19 @@ impl<'p> Subject<'p> {
         operations(ops).all(|it| self.may(verbs_of_op(it.op), it.key))
     }
 
-    /// Whether the subject may take a step. Only the actions that the workload uses are described.
-    fn may_take(self, step: &Step<'_>) -> bool {
-        let name = step.key.name;
-        match step.action {
+    /// Whether the subject may take steps. Only the actions that the workload uses are described.
+    fn may_take_all(self, encoded: &[u8]) -> bool {
+        let may_take = |Step { key, action, .. }: Step<'_>| match action {
             Action::Script(_) => self.has(&[Verb::ScriptRun], |_| true),
-            action if action.writes() => self.may(&[Verb::CacheWrite], name),
-            _ => self.may(&[Verb::CacheRead], name),
-        }
+            action if action.writes() => self.may(&[Verb::CacheWrite], key.name),
+            _ => self.may(&[Verb::CacheRead], key.name),
+        };
+        steps::each(encoded).all(|step| step.is_ok_and(may_take))
+    }
+
+    fn may_see_databases(self, set: u32) -> bool {
+        let mut databases = (0..16).filter(|at| set >> at & 1 == 1);
+        databases.all(|at| self.may_some_under(ANY_CACHE, format!("redis{at}/").as_bytes()))
     }
 
     fn may_some_under(self, verbs: &[Verb], asked: &[u8]) -> bool {
@@ -133,18 +138,11 @@ impl<'p> Subject<'p> {
                 self.may_apply(it.ops)
                     && (it.conditions.is_empty() || self.may(&[Verb::CacheRead], name))
             }
-            Request::Cache(
-                C::CacheCommands(CacheCommands { steps, .. })
-                | C::CacheQueries(CacheQueries { steps, .. })
-                | C::CacheScripts(CacheScripts { steps, .. }),
-            ) => steps::each(steps).all(|step| step.is_ok_and(|it| self.may_take(&it))),
+            _ if let Some(steps) = steps_of(request) => self.may_take_all(steps),
             Request::Cache(C::CacheHold(it)) => {
                 self.may(&[Verb::CacheRead, Verb::CacheWrite], name) && self.may_apply(it.ops)
             }
-            Request::Cache(C::CacheUsage(it)) => (0..16).all(|at| {
-                it.databases >> at & 1 == 0
-                    || self.may_some_under(ANY_CACHE, format!("redis{at}/").as_bytes())
-            }),
+            Request::Cache(C::CacheUsage(it)) => self.may_see_databases(it.databases),
             _ if verbs.is_empty() => true,
             Request::Lock(L::LockGuarded(LockGuarded { kind, request, .. })) => {
                 self.may(verbs, name) && encloses(kind, request)
@@ -249,6 +247,18 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         (_, Status::KIND | ClusterRead::KIND | ClientList::KIND) => &[Verb::ClusterRead],
         (_, BackupBegin::KIND | BackupRead::KIND) => &[Verb::ClusterBackup],
         _ => &[Verb::ClusterAdmin],
+    }
+}
+
+/// The encoded steps of a request, if it has some.
+pub(super) fn steps_of<'a>(request: &Request<'a>) -> Option<&'a [u8]> {
+    match *request {
+        Request::Cache(
+            CacheRequest::CacheCommands(CacheCommands { steps, .. })
+            | CacheRequest::CacheQueries(CacheQueries { steps, .. })
+            | CacheRequest::CacheScripts(CacheScripts { steps, .. }),
+        ) => Some(steps),
+        _ => None,
     }
 }
 

@@ -123,7 +123,8 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
         match field {
             "kind" => self.inner.0.into(),
-            // The model has no conditions or steps, so the request is for an epoch that never comes.
+            // The model has no conditions or steps, so the request is for an epoch that never
+            // comes.
             "epoch" if EARLY.contains(&self.kind) => max,
             "after" if EARLY.contains(&self.kind) => min,
             "fence" if self.rng.bool() => self.recipe.fence,

@@ -1,8 +1,8 @@
 //! Transactions on accounts whose sum is always zero. Each also increments a counter, as pipelines
 //! do.
 //!
-//! They are staged, as on a gateway thread. A large transaction changes all accounts under a hold. A
-//! small one changes two, if neither has changed since it read them. Some small ones come from a
+//! They are staged, as on a gateway thread. A large transaction changes all accounts under a hold.
+//! A small one changes two, if neither has changed since it read them. Some small ones come from a
 //! gateway of 0.3.0, which knows neither epochs nor holds, and always uses the spread layout.
 
 use super::staging::Gateway;
