@@ -25,8 +25,12 @@ pub async fn run(
 ) -> Result<Reply, Reply> {
     let has_epochs = store.view.support >= Support::Holds;
     let prefix = store.layout().prefix(database);
-    if command == Keyspace::Size && has_epochs && permit.reads_all(prefix) {
-        return size(store, database).await;
+    if command == Keyspace::Size
+        && has_epochs
+        && permit.reads_all(prefix)
+        && let Some(count) = counted_keys(store, database).await?
+    {
+        return Ok(Reply::Integer(count.cast_signed()));
     }
 
     let reply = run_unchecked(store, permit, database, command).await?;
@@ -37,20 +41,27 @@ pub async fn run(
     Ok(reply)
 }
 
-/// Returns the number of a database's keys, as its shards count them.
-async fn size(store: &Store, database: u8) -> Result<Reply, Reply> {
-    let shards = store.cluster().await?.0.layout().count();
-    let usage = usage(store, shards, database).await?;
-    Ok(Reply::Integer(usage.keys.cast_signed()))
+/// Returns the number of a database's keys, if all of its shards have counted some. Until its first
+/// Redis write to a database, a shard does not count the keys that other clients store there.
+async fn counted_keys(store: &Store, database: u8) -> Result<Option<u64>, Reply> {
+    let shards = store.cluster().await?.0.layout();
+    let all = usage(store, shards.count(), database).await?;
+
+    let counts = match store.layout() {
+        KeyLayout::Single => &all[shards.shard(store.layout().prefix(database)) as usize..][..1],
+        KeyLayout::Spread => &all[..],
+    };
+    Ok(counts.iter().map(|it| (it.keys > 0).then_some(it.keys)).sum())
 }
 
-/// Returns a database's usage in the first `shards` shards. Fails if a conversion has begun.
-async fn usage(store: &Store, shards: u32, database: u8) -> Result<Usage, Reply> {
+/// Returns a database's usage in each of the first `shards` shards. Fails if a conversion has
+/// begun.
+async fn usage(store: &Store, shards: u32, database: u8) -> Result<Vec<Usage>, Reply> {
     let all = store.cluster().await?.usage(shards, 1 << database).await?;
     if all.iter().any(|(epoch, _)| *epoch > store.view.epoch) {
         return Err(errors::CONVERTING);
     }
-    Ok(all.iter().fold(Usage::default(), |sum, (_, usage)| sum + usage[usize::from(database)]))
+    Ok(all.iter().map(|(_, usage)| usage[usize::from(database)]).collect())
 }
 
 async fn run_unchecked(
