@@ -1,4 +1,4 @@
-//! Runs groups of steps away from their shard, on an [overlay](overlay) of their keys, and turns
+//! Runs groups of steps away from their shard, on an [overlay] of their keys, and turns
 //! them into effects that the shard can check and apply.
 //!
 //! That is how a leader's scripts run ([`keyspace::job`]), and how [`staged`](crate::staged) runs a

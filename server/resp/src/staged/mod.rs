@@ -4,7 +4,7 @@
 //! Plain writes are translated into a list of operations. Any other group runs here, on fetched
 //! entries, as a leader's [scripts](crate::script) do. Its effects are committed as one list, with
 //! a check of each key. If they exceed that, or keep meeting conflicts, the group runs again under
-//! a [hold](hold), which keeps other clients away while its writes are staged.
+//! a [hold], which keeps other clients away while its writes are staged.
 //!
 //! # Invariants
 //!

@@ -1,4 +1,4 @@
-//! Groups of [steps](wire::cache::steps): `CacheCommands` in the log, and `CacheQueries` as reads.
+//! Groups of [steps]: `CacheCommands` in the log, and `CacheQueries` as reads.
 //!
 //! Both run their groups in order, and stop before the first one that would exceed the bounds of an
 //! entry or a reply, or whose script saw a key that has changed since.
