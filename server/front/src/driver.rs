@@ -1,4 +1,4 @@
-//! What a front needs from the code that drives it, and what it asks of that code.
+//! The interface between a front and the code that drives it.
 
 use client_core::core::Settings;
 use lua::Script;

@@ -289,7 +289,9 @@ mod tests {
     type Words = Option<Vec<Vec<u8>>>;
 
     fn parse(bytes: &[u8], piece: usize) -> Result<Vec<Words>, Reply> {
-        let (mut parser, mut input, mut commands) = (Parser::default(), Vec::new(), Vec::new());
+        let mut parser = Parser::default();
+        let mut input = Vec::new();
+        let mut commands = Vec::new();
         for piece in bytes.chunks(piece) {
             input.extend_from_slice(piece);
             loop {

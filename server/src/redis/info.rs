@@ -174,7 +174,9 @@ pub async fn info(
         true => figures().await,
         false => Err(errors::SYNTAX),
     };
-    let (counters, serving, view) = (&port.site.redis, port.site.serving.get(), port.keeper.view());
+
+    let counters = &port.site.redis;
+    let is_loading = port.site.serving.get().is_none() || port.keeper.view().is_converting;
     let stats = format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\ntercet_hot_commands:{}\n{}",
         counters.accepted.get(),
@@ -197,13 +199,7 @@ pub async fn info(
             )),
         ),
         ("Memory", figures.as_ref().map(memory)),
-        (
-            "Persistence",
-            Ok(format!(
-                "loading:{}\naof_enabled:1\n",
-                u8::from(serving.is_none() || view.is_converting)
-            )),
-        ),
+        ("Persistence", Ok(format!("loading:{}\naof_enabled:1\n", u8::from(is_loading)))),
         ("Stats", Ok(stats)),
         ("Replication", Ok("role:master\nconnected_slaves:0\n".into())),
         (COMMAND_STATS, Ok(counters.commands().map(command_line).collect())),

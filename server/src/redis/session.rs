@@ -88,7 +88,7 @@ impl<'a> Session<'a> {
 
     /// Runs the data thread's work until it has closed the connection, and tells it when to.
     async fn run_work(&mut self, work: &Receiver<Work>) {
-        let (port, client) = (self.port, self.client);
+        let Session { port, client, .. } = *self;
         let send = |order| port.hosts.send_to(client.id(), Message::Order(client.id(), order));
         let stopped = async {
             port.site.stopping().await;

@@ -175,7 +175,8 @@ impl<G: Guest> Connection<G> {
             return self.look_for_script(cx, eval, words).ok_or(errors::NOSCRIPT);
         };
 
-        if let (([key], args), false) = (eval.keys_and_args(words), eval.is_read_only)
+        if !eval.is_read_only
+            && let ([key], args) = eval.keys_and_args(words)
             && let Some(shortcut) = script.shortcut()
             && let Some(limit) = shortcut.plan(key, args, plan)
         {

@@ -32,7 +32,7 @@ pub(super) enum Class {
     },
 }
 
-/// What the commands with unfinished parts have in common.
+/// The common properties of the commands with unfinished parts.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Overlap {
     pub epoch: Epoch,
