@@ -407,8 +407,12 @@ impl Raft {
     /// would spend much memory on that, so a group without followers keeps little.
     #[inline]
     fn kept_bytes(&self) -> usize {
-        let is_alone = self.configuration().members().len() == 1;
-        if is_alone { self.limits.log_kept / ALONE_DIVISOR } else { self.limits.log_kept }
+        if self.is_alone() { self.limits.log_kept / ALONE_DIVISOR } else { self.limits.log_kept }
+    }
+
+    #[inline]
+    fn is_alone(&self) -> bool {
+        self.configuration().members().len() == 1
     }
 
     /// Returns the highest index up to which entries may be dropped from memory. `held_bytes` is
@@ -417,8 +421,12 @@ impl Raft {
     fn last_droppable(&self, held_bytes: u64) -> Index {
         // Keep the newest `kept_bytes`, and all entries that are not yet applied or not yet
         // handed to the WAL.
-        let emitted = self.durability.emitted();
-        let mut drop_to = self.log.kept_from(self.kept_bytes()).min(self.applied).min(emitted);
+        let mut drop_to = self.log.kept_from(self.kept_bytes());
+        if self.is_alone() {
+            // The oldest of those entries may be far larger than `kept_bytes`.
+            drop_to = drop_to.next();
+        }
+        drop_to = drop_to.min(self.applied).min(self.durability.emitted());
 
         // A log may be configured to keep a longer run of its newest entries (its *tail*), so that
         // a change of leader causes no snapshot.

@@ -105,7 +105,9 @@ fn a_writer_slows_down_gradually_while_a_snapshot_is_late() {
 fn a_shard_without_followers_keeps_little_of_its_log_in_memory() {
     let mut node = Node::new();
     for sequence in 1..=90 {
-        let put = put_of(SESSION, sequence, b"key", &[0; 10_000]);
+        // The last entry alone exceeds what may be kept.
+        let value = vec![0; if sequence < 90 { 10_000 } else { 500_000 }];
+        let put = put_of(SESSION, sequence, b"key", &value);
         node.send(CachePut::KIND, 0, |b| put.encode(b));
         assert_eq!(node.codes(), [None]);
     }

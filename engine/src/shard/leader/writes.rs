@@ -162,7 +162,7 @@ impl Leader {
         }
     }
 
-    /// Continues with an admitted write whose tenant has used its share of the cache.
+    /// Continues with an admitted write whose tenant has used its share.
     #[cold]
     fn on_write_at_share(
         &mut self,
@@ -275,7 +275,7 @@ impl Leader {
     }
 
     /// Proposes a write between two [`AT_SHARE`](kind::AT_SHARE) entries, so that the state machine
-    /// refuses only the parts of it that claim more of the cache.
+    /// refuses only the parts of it that claim more room.
     #[cold]
     fn propose_at_share(
         &mut self,
@@ -572,7 +572,7 @@ fn is_for_lack_of_room(code: Code) -> bool {
     matches!(code, StateFull | QueueMemory | QueueDisk | NamespaceFull | OverBudget | BudgetUnfit)
 }
 
-/// Marks the write of a tenant that has used its share of the cache.
+/// Marks the write of a tenant that has used its share.
 fn at_share<'a>(proposal: &Proposal<'a>) -> Proposal<'a> {
     let sender = Sender { share_limit: ShareLimit::Reached, ..proposal.sender };
     Proposal { sender, ..*proposal }

@@ -244,7 +244,10 @@ impl Admission {
         awaits_room: bool,
     ) -> Verdict {
         let verdict = self.refuse_if_lacking(cx, step, proposal, command, awaits_room);
-        if verdict == Verdict::Intercepted {
+
+        // Each retry of a write that a full WAL refuses would otherwise count again, and borrow
+        // room that other shards need.
+        if verdict == Verdict::Intercepted || !step.has_room(proposal.body.len()) {
             self.claims.clear();
         } else {
             self.explanations.note_lacking(proposal.call);
