@@ -93,16 +93,15 @@ impl Delegate {
         self.outcomes(list(Some(epoch), name, ops, conditions))
     }
 
-    /// Like [`Delegate::apply_in`], and also returns the reason for a lack of room. Without an
-    /// epoch it is like [`Delegate::apply`], and ignores the conditions.
+    /// Like [`Delegate::apply`], in an epoch of the Redis databases if one is given, and also
+    /// returns the reason for a lack of room.
     pub fn apply_explained(
         &self,
         epoch: Option<Epoch>,
         name: &[u8],
         ops: &[u8],
-        conditions: &[u8],
     ) -> Pending<Results> {
-        let op = list(epoch, name, ops, conditions);
+        let op = list(epoch, name, ops, &[]);
         self.handle.call(op, Duration::ZERO, None, |_, outcome| results(outcome))
     }
 

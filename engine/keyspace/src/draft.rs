@@ -1,7 +1,7 @@
 //! The state of one key while a group runs, and the effect of each action on it.
 
 use crate::MILLISECOND;
-use crate::float::Number;
+use crate::float::{self, Number};
 use alloc::borrow::Cow;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -159,6 +159,7 @@ impl<'a, H> Editor<'_, 'a, H> {
 
     pub fn add_float(&mut self, operand: &[u8]) -> Result<(), Failure> {
         let operand = Number::parse(operand)?;
+        self.work_bytes += self.length().unwrap_or(0).min(float::TEXT_BYTES_MAX);
         let before = Number::parse(self.value().unwrap_or(b"0"))?;
         let sum = before.add(operand)?;
 

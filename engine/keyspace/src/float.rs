@@ -11,7 +11,7 @@ use wire::cache::steps::results::Failure;
 
 const PLACES: usize = 17;
 const ONE: i128 = 10_i128.pow(PLACES as u32);
-const TEXT_BYTES_MAX: usize = 5 << 10;
+pub(crate) const TEXT_BYTES_MAX: usize = 5 << 10;
 
 /// An operand of `INCRBYFLOAT`, as an `f64` and, if it fits, as a fixed-point number.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -22,7 +22,11 @@ pub(crate) struct Number {
 
 impl Number {
     pub(crate) fn parse(text: &[u8]) -> Result<Number, Failure> {
-        let text = str::from_utf8(text).ok().filter(|it| it.len() <= TEXT_BYTES_MAX);
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(Failure::NotFloat);
+        }
+
+        let text = str::from_utf8(text).ok();
         let float = text.and_then(|it| it.parse::<f64>().ok()).filter(|it| !it.is_nan());
         let (text, float) = text.zip(float).ok_or(Failure::NotFloat)?;
         Ok(Number { float, fixed: fixed(text).or_else(|| fixed(&float.to_string())) })

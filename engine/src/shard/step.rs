@@ -1,7 +1,7 @@
 //! The context of one step of a shard: the time, the engine's shared state, and the effects to
 //! produce.
 
-use super::clients::caller::Caller;
+use super::clients::caller::{Caller, CallerFlags};
 use super::clients::connections::Conns;
 use super::clients::refusals::Reason;
 use super::clients::responder::Responder;
@@ -258,6 +258,10 @@ impl Step<'_> {
         rows: &[u8],
         explain: impl FnOnce(&Step<'_>) -> Option<String>,
     ) {
+        if to.has(CallerFlags::REFUNDABLE) {
+            self.shared.conns.refund_unanswered(to, rows);
+        }
+
         let statuses = results::Row::each(rows).map_while(Result::ok).map(|it| it.status);
         let refused = statuses.filter(|it| *it == results::Status::Full).count();
 

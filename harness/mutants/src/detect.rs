@@ -73,6 +73,7 @@ impl Detector {
                     "engine::tests::lingering::",
                     "engine::tests::reserve::",
                     "engine::tests::restarts::",
+                    "engine::tests::rounds::",
                     "engine::tests::script::",
                     "engine::tests::settings::",
                     "engine::tests::splits::",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.redis.tests.support import MIB, ONE_FROM_LUA, Raw, encode
+from harness.redis.tests.support import MIB, NEEDS_LUA, ONE_FROM_LUA, Raw, encode
 
 
 def resident_bytes(node):
@@ -37,6 +37,13 @@ def test_a_malformed_frame_ends_only_its_connection(cluster, raw, frame):
         with pytest.raises(ConnectionError):
             bad.read()
     assert raw("KEYS", "*") == [b"before"]
+
+
+def test_the_error_that_ends_a_connection_follows_all_of_a_transactions_reply(raw):
+    commands = [("MULTI",), ("SET", "key", 1), ("DBSIZE",), ("EXEC",)]
+    raw.socket.sendall(b"".join(encode(*it) for it in commands) + b"*x\r\n")
+    assert [raw.read() for _ in commands][-1] == ["+OK", 1]
+    assert raw.read().startswith("-ERR Protocol error")
 
 
 def test_a_frame_may_arrive_byte_by_byte(raw):
@@ -126,6 +133,34 @@ def test_a_transaction_over_a_limit_is_discarded(raw, command, error):
     raw("SET", "{t}large", b"x" * (MIB // 2))
     assert error in raw.pipeline(("MULTI",), ("INCR", "{t}count"), *[command] * 1000, ("EXEC",))[-1]
     assert raw("GET", "{t}count") is None
+
+
+def peak_bytes(node):
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) << 10
+
+
+APPEND = NEEDS_LUA + "return redis.call('append', KEYS[1], 'x')"
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("SETRANGE", f"{{t}}{n}", MIB - 10, "x") for n in range(2000)],
+        [("EVAL", APPEND, 1, "{t}large")] * 2000,
+        [("COMMAND",)] * 2000,
+    ],
+    ids=["padding", "appends", "descriptions"],
+)
+def test_a_short_transaction_costs_the_nodes_bounded_memory(cluster, raw, commands):
+    raw("SET", "{t}large", b"x" * (MIB - 5000))
+    for node in cluster.nodes:
+        Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
+    before = [peak_bytes(node) for node in cluster.nodes]
+
+    reply = raw.transaction(*commands)
+    assert reply.startswith("-ERR ") if isinstance(reply, str) else len(reply) == len(commands)
+    limit = (40 if commands[0] == ("COMMAND",) else 300) * MIB
+    assert max(peak_bytes(node) - it for node, it in zip(cluster.nodes, before, strict=True)) < limit
 
 
 def test_many_patterns_cost_the_node_bounded_memory(cluster, raw):

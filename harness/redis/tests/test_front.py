@@ -66,6 +66,18 @@ def test_a_client_that_stops_sending_still_gets_its_replies(raw):
     assert raw.input.read() == b""
 
 
+def test_a_conditional_write_takes_effect_after_some_that_had_none(cluster, raw):
+    with Raw(cluster.nodes[1]) as holder:
+        for _ in range(3):
+            assert holder("SET", "lock", "theirs") == "+OK"
+            assert [raw("SET", "lock", "mine", "NX") for _ in range(3)] == [None] * 3
+            assert holder("DEL", "lock") == 1
+
+            take, release = ("SET", "lock", "mine", "NX"), ("DEL", "lock")
+            replies = raw.pipeline(release, ("GET", "lock"), take, ("GET", "lock"), take, release, release)
+            assert replies == [0, None, "+OK", b"mine", None, 1, 0]
+
+
 def test_a_connection_is_counted_until_it_closes(cluster, raw):
     def connected():
         return int(raw.info("clients")["connected_clients"])

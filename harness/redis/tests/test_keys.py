@@ -59,6 +59,14 @@ def test_a_long_key_counts_towards_the_size_of_its_value(raw):
     assert raw("GET", key) == largest
 
 
+def test_the_size_of_an_unused_database_counts_the_keys_of_other_clients(cluster):
+    for n in range(20):
+        assert cluster.nodes[1].request("PUT", f"/v1/cache/redis13/{n}", b"1")[0] < 300
+    with connect(cluster.nodes[0], db=13) as client:
+        assert client.dbsize() == 20
+        assert client.set("more", 1) and client.dbsize() == 21
+
+
 def test_flushing_touches_nothing_else(cluster):
     others = ["redis1", "redis1x/key", "redis16/key", "pages/key"]
     for key in others:

@@ -25,12 +25,9 @@ pub async fn run(
 ) -> Result<Reply, Reply> {
     let has_epochs = store.view.support >= Support::Holds;
     let prefix = store.layout().prefix(database);
-    if command == Keyspace::Size
-        && has_epochs
-        && permit.reads_all(prefix)
-        && let Some(count) = counted_keys(store, database).await?
-    {
-        return Ok(Reply::Integer(count.cast_signed()));
+    let has_counts = store.view.support >= Support::Steps;
+    if command == Keyspace::Size && has_counts && permit.reads_all(prefix) {
+        return Ok(Reply::Integer(counted_keys(store, database).await?.cast_signed()));
     }
 
     let reply = run_unchecked(store, permit, database, command).await?;
@@ -41,9 +38,8 @@ pub async fn run(
     Ok(reply)
 }
 
-/// Returns the number of a database's keys, if all of its shards have counted some. Until its first
-/// Redis write to a database, a shard does not count the keys that other clients store there.
-async fn counted_keys(store: &Store, database: u8) -> Result<Option<u64>, Reply> {
+/// Returns the number of a database's keys, as its shards have counted them.
+async fn counted_keys(store: &Store, database: u8) -> Result<u64, Reply> {
     let shards = store.cluster().await?.0.layout();
     let all = usage(store, shards.count(), database).await?;
 
@@ -51,7 +47,7 @@ async fn counted_keys(store: &Store, database: u8) -> Result<Option<u64>, Reply>
         KeyLayout::Single => &all[shards.shard(store.layout().prefix(database)) as usize..][..1],
         KeyLayout::Spread => &all[..],
     };
-    Ok(counts.iter().map(|it| (it.keys > 0).then_some(it.keys)).sum())
+    Ok(counts.iter().map(|it| it.keys).sum())
 }
 
 /// Returns a database's usage in each of the first `shards` shards. Fails if a conversion has

@@ -5,7 +5,7 @@ use super::clients::Entry as Client;
 use super::login::Permit;
 use bytes::Bytes;
 use resp::{Reply, errors};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 use wire::auth::PrincipalId;
@@ -37,6 +37,25 @@ pub struct SlowCommand<'a> {
     pub client: &'a Client,
 }
 
+impl Entries {
+    /// Adds an entry. At the limit, the principal with the most entries loses its oldest.
+    fn add(&mut self, principal: PrincipalId, entry: Reply) {
+        self.latest.push_front((principal, entry));
+        if self.latest.len() <= ENTRIES_MAX {
+            return;
+        }
+
+        let mut counts = BTreeMap::<_, usize>::new();
+        for (owner, _) in &self.latest {
+            *counts.entry(*owner).or_default() += 1;
+        }
+
+        // Of several equal elements, `max_by_key` returns the last.
+        let oldest = (0..self.latest.len()).max_by_key(|at| counts[&self.latest[*at].0]);
+        self.latest.remove(oldest.expect("there are entries"));
+    }
+}
+
 impl SlowLog {
     #[cold]
     pub fn record(&self, command: &SlowCommand<'_>) {
@@ -55,8 +74,7 @@ impl SlowLog {
             Reply::bulk(name),
         ]);
         entries.recorded += 1;
-        entries.latest.truncate(ENTRIES_MAX - 1);
-        entries.latest.push_front((command.principal, entry));
+        entries.add(command.principal, entry);
     }
 
     /// Runs `SLOWLOG`.
@@ -98,4 +116,20 @@ fn without_prefix(name: &[u8]) -> Option<&[u8]> {
     let database = redis::database_of(name)?;
     let layouts = [KeyLayout::Single, KeyLayout::Spread];
     layouts.into_iter().find_map(|layout| name.strip_prefix(layout.prefix(database)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_one_principal_displaces_only_its_own_oldest_entries() {
+        let mut entries = Entries::default();
+        entries.add(PrincipalId(2), Reply::OK);
+        (0..1_000).for_each(|number| entries.add(PrincipalId(3), Reply::Integer(number)));
+
+        assert_eq!(entries.latest.len(), ENTRIES_MAX);
+        assert_eq!(entries.latest[0].1, Reply::Integer(999));
+        assert_eq!(entries.latest.back(), Some(&(PrincipalId(2), Reply::OK)));
+    }
 }

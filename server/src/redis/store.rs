@@ -84,9 +84,8 @@ impl Store {
 
         for reroutes in 0.. {
             let lists = lists_by_shard(&delegate, std::mem::take(&mut names));
-            let send = |list: &Vec<Vec<u8>>| {
-                delegate.apply_explained(epoch, &list[0], &deletions(list), &[])
-            };
+            let send =
+                |list: &Vec<Vec<u8>>| delegate.apply_explained(epoch, &list[0], &deletions(list));
             let calls = Vec::from_iter(lists.iter().map(send));
 
             for (list, call) in lists.into_iter().zip(calls) {

@@ -495,8 +495,8 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
             steps: bytes = &crate::cache::steps::example(crate::cache::steps::Action::Add(1)),
         }
 
-        /// Like [`CacheCommands`], for steps that only read. It is linearizable, and is not logged.
-        /// Answered with [`QueueRows`].
+        /// Like [`CacheCommands`], but it stops before the first group that would change something,
+        /// and takes no rename. It is linearizable, and is not logged. Answered with [`QueueRows`].
         0x67 CacheQueries<'a> "read": level 24, reads -> QueueRows {
             /// The epoch of the Redis databases, as the sender knows it.
             epoch: u64 = 0,

@@ -168,6 +168,6 @@ impl Machine {
         }
 
         let Some(range) = self.range() else { return Verdict::NotYet };
-        self.cache.run_commands(&mut self.registry, range, request)
+        self.cache.run_commands(&mut self.registry, range, caller.session, request)
     }
 }

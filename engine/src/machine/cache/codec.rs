@@ -60,6 +60,7 @@ impl Cache {
         let probe = self.entries.probe(key);
         let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
         let slot = self.entries.insert_by(probe, insert);
+        self.database_keys.count(key, 1);
         self.unlinked.insert(version, slot);
         Ok(Part::Last)
     }

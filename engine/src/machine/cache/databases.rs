@@ -16,6 +16,23 @@ use wire::cache::redis::{self, DATABASES, Epoch, KeyLayout, Usage};
 use wire::message::{Eviction, Value};
 use wire::{Code, name};
 
+/// The number of each database's keys, in whichever pool they are.
+#[derive(Default, PartialEq, Debug)]
+pub(super) struct KeyCounts([u64; DATABASES as usize]);
+
+impl KeyCounts {
+    /// Counts a cache entry that is created (1) or removed (-1).
+    #[inline(always)]
+    pub(super) fn count(&mut self, key: &[u8], change: i64) {
+        if key.starts_with(b"redis")
+            && let Some(database) = redis::database_of(key)
+        {
+            let count = &mut self.0[usize::from(database)];
+            *count = count.strict_add_signed(change);
+        }
+    }
+}
+
 impl Cache {
     /// True if any key may be [blocked](Cache::is_blocked).
     #[inline]
@@ -118,7 +135,9 @@ impl Cache {
         let mut rows = Vec::new();
         for database in (0..DATABASES).filter(|it| databases >> it & 1 == 1) {
             let namespace = name::namespace(redis::prefix(database));
-            self.usage(namespace, registry.expiry_time(at)).write(&mut rows);
+            let mut usage = self.usage(namespace, registry.expiry_time(at));
+            usage.keys = self.database_keys.0[usize::from(database)];
+            usage.write(&mut rows);
         }
 
         let mut body = Vec::new();
@@ -126,7 +145,8 @@ impl Cache {
         View::Answer { kind: Value::KIND, body }
     }
 
-    /// The usage of the Redis database whose namespace is `name`. `now` is on the expiry clock.
+    /// The usage of the pool of the Redis database whose namespace is `name`. `now` is on the
+    /// expiry clock.
     fn usage(&self, name: &[u8], now: Elapsed) -> Usage {
         let mut usage = Usage::default();
 
@@ -141,7 +161,6 @@ impl Cache {
         };
 
         let pool = &self.pools[namespace.pool];
-        usage.keys = pool.by_version.len() as u64;
         usage.expiring = pool.expiring;
 
         // The sum of the remaining TTLs is the sum of the deadlines, minus `now` for each.

@@ -49,12 +49,15 @@ impl Cache {
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, level: Level, census: &mut Census) {
+        let mut database_keys = super::KeyCounts::default();
         for (slot, entry) in self.entries.iter() {
+            database_keys.count(entry.key(), 1);
             census.timers += usize::from(entry.deadline != Elapsed::MAX);
             assert_eq!(self.entries.find(entry.key()), Some(slot));
             assert_eq!(usize::from(entry.pool), self.pool_of(entry.key(), entry.version));
         }
         census.timers += self.owners.len();
+        assert_eq!(self.database_keys, database_keys, "the databases' keys are counted");
 
         assert!(self.unlinked.is_empty(), "every loaded entry is linked");
         assert_eq!(

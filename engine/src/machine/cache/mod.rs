@@ -47,6 +47,7 @@ use self::adoption::AdoptionCursor;
 use self::ages::Ages;
 use self::changes::Changes;
 use self::compat::writes_evict;
+use self::databases::KeyCounts;
 use self::entry::cost::Charge;
 use self::entry::{Blocks, CacheEntry, EntryTable};
 use self::holds::Holds;
@@ -150,6 +151,7 @@ pub(super) struct Cache {
     is_doubled: bool,
     /// A bit for each Redis database whose keys are all in another shard.
     absent_databases: u16,
+    database_keys: KeyCounts,
     /// The limit on entries: [`ENTRIES_MAX`], except in tests.
     entries_max: usize,
     namespaces: Table<Namespace>,
@@ -325,6 +327,7 @@ impl Cache {
             limit: bytes_max,
             is_doubled: false,
             absent_databases: 0,
+            database_keys: KeyCounts::default(),
             entries_max: ENTRIES_MAX,
             namespaces: Table::new(secret),
             recent_namespace: Cell::new(0),
@@ -631,6 +634,7 @@ impl Cache {
         let charge = charge_after_write(registry, Charge::FLAT, update.length());
         let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
         let slot = self.entries.insert_by(probe, insert);
+        self.database_keys.count(key, 1);
 
         let entry = self.entries.row_mut(slot);
         self.pools[pool].note_added(&probe, entry);
@@ -854,6 +858,7 @@ impl Cache {
         let pool = &mut self.pools[usize::from(entry.pool)];
         let probe = self.entries.probe(entry.key());
         pool.unlink(registry, slot, entry);
+        self.database_keys.count(entry.key(), -1);
 
         if reason == ChangeKind::Expired {
             pool.expired += 1;

@@ -1,28 +1,27 @@
 //! The registry's part of a snapshot: its header fields, and the session rows with their calls.
 //!
 //! ```text
-//! head:     level u32, from version 3 on | ... | clock u64 | last number u64 | near-cache lease
-//! end u64, from version 8 on | ...
+//! head:     level u32, from version 3 on | ... | clock u64 | last number u64 | near-cache lease end u64, from version 8 on | ...
 //!             | downtime u64, from version 12 on | ...
 //!             | ended session ids, 16 each, up to version 3
-//! session:  id 16 | number u64 | ttl ms u32 | state u8, from version 4 on | principal u32, from
-//! version 14 on
+//! session:  id 16 | number u64 | ttl ms u32 | state u8, from version 4 on | principal u32, from version 14 on
 //!             | deadline u64 | answered below u64
 //!             | answered below u64 of the separately numbered calls, from version 7 on
 //!             | revoked u32 | revoked x ( fence u64 | reason ), from level 6 on
 //!             | calls u32 | calls x ( sequence u64 | call )
 //!             | proxied waits u32 | proxied waits x ( call | proxy ), from version 13 on
-//! proxy:    key 16 | is recorded u8 | keep ms u32 | the call's session 16 | the call's sequence
-//! u64, 0 if there is no call call:     0 | token u64    or  1 | id u64 | delivery u32    or  2 |
-//! code u16 or 3 | wait | mode u8 | lease ms u32    or  4 | wait | visibility ms u32 or 5 | code
-//! u16 | detail, from level 4 on or 6 | wait | mode u8 | lease ms u32 | transaction    or  7 | wait
-//! | transaction, from level 5 on or 8 | wait | mode u8 | lease ms u32 | transaction | minimum hold
-//! ms u32 | permits u32, from level 6 on or 9 | wait | visibility ms u32 | most u16 | side u8 |
-//! fill u8 | ahead u8 | overflow u8 or 10 | rows of deliveries    or  11 | rows of receipts, all
-//! three from level 12 on or 12 | results of steps, from level 24 on wait:     ticket u64 |
-//! deadline u64 | name of the lock or queue | since u64 | note, from level 6 on transaction: number
-//! u64 | start time in ms u64 state: 0 = live, 1 = ended (the row is removed at its deadline); plus
-//! 2 for a plain lease, 4 for a keyed one
+//! proxy:    key 16 | is recorded u8 | keep ms u32 | the call's session 16 | the call's sequence u64, 0 if there is no call
+//! call:     0 | token u64    or  1 | id u64 | delivery u32    or  2 | code u16
+//!           or 3 | wait | mode u8 | lease ms u32    or  4 | wait | visibility ms u32
+//!           or 5 | code u16 | detail, from level 4 on
+//!           or 6 | wait | mode u8 | lease ms u32 | transaction    or  7 | wait | transaction, from level 5 on
+//!           or 8 | wait | mode u8 | lease ms u32 | transaction | minimum hold ms u32 | permits u32, from level 6 on
+//!           or 9 | wait | visibility ms u32 | most u16 | side u8 | fill u8 | ahead u8 | overflow u8
+//!           or 10 | rows of deliveries    or  11 | rows of receipts, all three from level 12 on
+//!           or 12 | results of steps, from level 24 on
+//! wait:     ticket u64 | deadline u64 | name of the lock or queue | since u64 | note, from level 6 on
+//! transaction: number u64 | start time in ms u64
+//! state: 0 = live, 1 = ended (the row is removed at its deadline); plus 2 for a plain lease, 4 for a keyed one
 //! ```
 //!
 //! A wait's ticket is its number in arrival order, from which loading rebuilds the wait queues.

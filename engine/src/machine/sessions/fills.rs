@@ -34,6 +34,11 @@ impl Fills {
         }
     }
 
+    /// True if a write of this key would end a fill.
+    pub(in crate::machine) fn is_running(&self, key: &[u8]) -> bool {
+        !self.running.is_empty() && self.running.contains_key(fill::stem(key))
+    }
+
     /// Notes that a client has written or deleted a key, which need not exist.
     #[inline]
     pub(in crate::machine) fn note_write(&mut self, key: &[u8]) {

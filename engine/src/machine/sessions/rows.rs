@@ -6,7 +6,7 @@ use super::compat::EndedIds;
 use super::holdings::{Holdings, Owned};
 use super::leases::Lease;
 use super::revoked::RevokedGrant;
-use super::window::{CallState, Window};
+use super::window::{CallState, Remembered, Window};
 use super::{DeferredJob, SessionRegistry, Timer, Usage};
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -40,8 +40,7 @@ pub(super) struct Sessions {
     pub(super) leases_to_check: Vec<u32>,
     /// The total number of calls in all sessions' `Session::separate` windows.
     pub(super) separate_call_count: usize,
-    /// The total size of the results of steps in all sessions' windows, in bytes.
-    remembered_bytes: u64,
+    remembered: Remembered,
     /// The number of sessions that have expired since this replica started. Not replicated state.
     expired: u64,
     /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit
@@ -156,7 +155,7 @@ impl Sessions {
             leases: 0,
             leases_to_check: Vec::new(),
             separate_call_count: 0,
-            remembered_bytes: 0,
+            remembered: Remembered::default(),
             expired: 0,
             recent: Box::new([const { Cell::new(NIL) }; RECENT]),
             ended: EndedIds::default(),
@@ -443,8 +442,9 @@ impl SessionRegistry {
     /// calls remain that still wait.
     fn discard_answered_calls(&mut self, slot: u32) {
         let session = self.sessions.table.row_mut(slot);
-        let calls = core::mem::take(&mut session.window).calls;
-        let freed_bytes: u64 = calls.iter().map(|(_, call_state)| call_state.results_bytes()).sum();
+        for (_, call_state) in &core::mem::take(&mut session.window).calls {
+            self.sessions.remembered.remove(session.principal, call_state);
+        }
 
         let count_before = session.separate_count();
         if let Some(separate) = &mut session.separate {
@@ -452,7 +452,6 @@ impl SessionRegistry {
         }
         let still_waiting = session.separate_count();
         self.sessions.separate_call_count -= count_before - still_waiting;
-        self.sessions.remembered_bytes -= freed_bytes;
 
         let remaining_waits = still_waiting + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == remaining_waits, "all others have ended");
@@ -575,9 +574,9 @@ impl SessionRegistry {
     /// waiter for the caller to cancel.
     #[inline(always)]
     pub(in crate::machine) fn take_answered(&mut self, slot: u32) -> Option<u32> {
-        let window = &mut self.sessions.table.row_mut(slot).window;
+        let Session { window, principal, .. } = self.sessions.table.row_mut(slot);
         while let Some(call_state) = window.take_answered() {
-            self.sessions.remembered_bytes -= call_state.results_bytes();
+            self.sessions.remembered.remove(*principal, &call_state);
             if let CallState::Waiting(waiter) = call_state {
                 return Some(waiter);
             }
@@ -587,7 +586,13 @@ impl SessionRegistry {
 
     /// The total size of the results of steps that are kept for retries, in bytes.
     pub(in crate::machine) fn remembered_bytes(&self) -> u64 {
-        self.sessions.remembered_bytes
+        self.sessions.remembered.bytes
+    }
+
+    /// The size of the results that the session in `slot` may add under `limit`, in bytes.
+    #[inline]
+    pub(in crate::machine) fn room_for_results(&self, slot: u32, limit: u64) -> u64 {
+        self.sessions.remembered.room(self.sessions.table[slot].principal, limit)
     }
 
     /// Looks up a call in its session's deduplication window.
@@ -610,8 +615,10 @@ impl SessionRegistry {
     #[inline(always)]
     pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, call_state: CallState) {
         self.sessions.separate_call_count += usize::from(Call::is_in_wait_window(sequence));
-        self.sessions.remembered_bytes += call_state.results_bytes();
-        self.sessions.table.row_mut(slot).window_of_mut(sequence).set(sequence, call_state);
+
+        let session = self.sessions.table.row_mut(slot);
+        self.sessions.remembered.add(session.principal, &call_state);
+        session.window_of_mut(sequence).set(sequence, call_state);
     }
 }
 

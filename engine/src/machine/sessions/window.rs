@@ -6,9 +6,12 @@
 //! calls, and [`WINDOW_WAITS_MAX`] calls that are numbered separately because they may wait for
 //! long ([`Call::WAIT_WINDOW_START`](wire::Call::WAIT_WINDOW_START)).
 
+use crate::limits::REMEMBERED_FREE_BYTES;
 use crate::machine::Outcome;
-use alloc::collections::VecDeque;
+use crate::share::Fill;
+use alloc::collections::{BTreeMap, VecDeque};
 use wire::Call;
+use wire::auth::PrincipalId;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
 /// The stored outcomes of a session's recent calls, kept so that a retried call gets the same
@@ -28,10 +31,54 @@ pub(in crate::machine) enum CallState {
     Waiting(u32),
 }
 
+/// The size of the results of steps in all of a shard's windows, in bytes.
+#[derive(Default)]
+pub(super) struct Remembered {
+    pub(super) bytes: u64,
+    /// The part that each principal has in results of over [`REMEMBERED_FREE_BYTES`].
+    large: BTreeMap<PrincipalId, u64>,
+}
+
+impl Remembered {
+    #[inline(always)]
+    pub(super) fn add(&mut self, principal: PrincipalId, call_state: &CallState) {
+        let bytes = call_state.results_bytes();
+        self.bytes += bytes;
+        if bytes > REMEMBERED_FREE_BYTES as u64 {
+            *self.large.entry(principal).or_default() += bytes;
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn remove(&mut self, principal: PrincipalId, call_state: &CallState) {
+        let bytes = call_state.results_bytes();
+        self.bytes -= bytes;
+        if bytes > REMEMBERED_FREE_BYTES as u64 {
+            self.remove_large(principal, bytes);
+        }
+    }
+
+    /// The bytes that a principal may add within its [share](crate::share) of `limit`.
+    #[inline]
+    pub(super) fn room(&self, principal: PrincipalId, limit: u64) -> u64 {
+        let own = self.large.get(&principal).copied().unwrap_or(0);
+        Fill { used: self.bytes, capacity: limit }.room(own)
+    }
+
+    #[inline(never)]
+    fn remove_large(&mut self, principal: PrincipalId, bytes: u64) {
+        let own = self.large.get_mut(&principal).expect("the results were counted");
+        *own -= bytes;
+        if *own == 0 {
+            self.large.remove(&principal);
+        }
+    }
+}
+
 impl CallState {
     /// The size of the call's results, if it has steps, in bytes.
     #[inline(always)]
-    pub(super) fn results_bytes(&self) -> u64 {
+    fn results_bytes(&self) -> u64 {
         match self {
             CallState::Outcome(Outcome::Results(results)) => results.rows().len() as u64,
             _ => 0,

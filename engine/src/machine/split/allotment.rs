@@ -1,8 +1,7 @@
 //! The shard's part of the cluster's [budgets](crate::budget), and its use of them.
 //!
 //! ```text
-//! in a snapshot, from version 18 on:  term u64 | version u64 | cache limit u64 | cache share u64 |
-//! shortage u8
+//! in a snapshot, from version 18 on:  term u64 | version u64 | cache limit u64 | cache share u64 | shortage u8
 //! ```
 //!
 //! The queues store their own limits.

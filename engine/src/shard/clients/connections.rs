@@ -12,7 +12,7 @@ use super::access::{Access, Applicant, Rejection, ShareLimit, Tenant, TenantId};
 use super::caller::{Caller, CallerFlags};
 use super::followers::Followers;
 use super::latencies::Latencies;
-use super::rates::Reply;
+use super::rates::{Reply, count_answered};
 use super::refusals::{Reason, Refusals};
 use super::timings::Timings;
 use super::trail::AuditTrail;
@@ -319,6 +319,23 @@ impl Conns {
 
         let caller = from.without(CallerFlags::REFUNDABLE.and(CallerFlags::LISTED));
         if is_refunded { caller.with(CallerFlags::REPEATED) } else { caller }
+    }
+
+    /// Refunds the steps of a request that have no row among `rows`, because its sender repeats
+    /// them.
+    #[cold]
+    pub fn refund_unanswered(&mut self, to: Caller, rows: &[u8]) {
+        let Some(conn) = self.get(to.conn) else { return };
+        let list = conn.lists.iter().find(|it| it.request == to.request);
+        let charged = list.filter(|_| to.has(CallerFlags::LISTED)).map_or(1, |it| it.requests);
+        let tenant = conn.tenant;
+
+        let unanswered = charged.saturating_sub(count_answered(rows) as u32);
+        if unanswered > 0 {
+            let bytes = u64::from(to.bytes) * u64::from(unanswered) / u64::from(charged);
+            let rest = Caller { bytes: bytes as u32, ..to };
+            self.access.refund(self.latencies.now, tenant, rest, Some(unanswered));
+        }
     }
 
     /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags

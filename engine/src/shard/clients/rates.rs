@@ -13,6 +13,7 @@
 //!
 //! - An attempt whose reply asks for a retry is charged when it arrives, and refunded with that
 //!   reply.
+//! - Steps before which a shard has stopped are refunded with the reply to the others.
 //! - An attempt that repeats an applied call, because the reply was lost, is not charged to the
 //!   quota, and passes even if the quota is used up.
 //! - An attempt that arrives before an earlier one is applied is charged, because that one may yet
@@ -29,7 +30,9 @@ use crate::limits::{
 use crate::time::Time;
 use wire::Code;
 use wire::auth::Quota;
+use wire::bytes::Reader;
 use wire::cache::ops::Keyed;
+use wire::cache::steps::results::{Row, Status, Value};
 use wire::cache::{read_keys, steps};
 use wire::command::Command;
 use wire::command::{Keys, Op, Read};
@@ -44,6 +47,8 @@ const PRICE_BITS: u32 = 16;
 /// buckets this full is charged whether or not it is a retry. That saves a principal far below its
 /// quota the lookup of each call, and never costs it more than 0.1 % of a bucket.
 const NEGLIGIBLE_NS: u64 = 1_000_000;
+/// The number of conditional steps that belong to one request. A script's shortcut has that many.
+const FREE_STEPS_MAX: usize = 2;
 
 /// The rate quota that a request exceeded, with the time until the quota admits another request, in
 /// milliseconds.
@@ -347,10 +352,38 @@ impl Charge {
     }
 }
 
-/// The number of requests that encoded steps count as. A step that only serves another is free.
+/// The number of requests that encoded steps count as. A step that only serves another is free:
+/// a script's key, and up to two conditional steps on the key of the step before them.
 fn count_requests(encoded: &[u8]) -> usize {
-    let all = steps::each(encoded).map_while(Result::ok);
-    all.filter(|it| !it.is_conditional && it.action != steps::Action::Declare).count()
+    let mut count = 0;
+    let mut paid_key = &[][..];
+    let mut free_steps = 0;
+    for step in steps::each(encoded).map_while(Result::ok) {
+        let is_script = matches!(step.action, steps::Action::Script(_));
+        let continues = step.is_conditional && step.key.name == paid_key && !is_script;
+        if continues && free_steps > 0 {
+            free_steps -= 1;
+        } else if step.action != steps::Action::Declare {
+            count += 1;
+            paid_key = step.key.name;
+            free_steps = FREE_STEPS_MAX;
+        }
+    }
+    count
+}
+
+/// The number of requests that the rows of a reply to steps answer. The sender repeats the others.
+pub(super) fn count_answered(rows: &[u8]) -> usize {
+    let count_results = |row: Row<'_>| {
+        let mut from = Reader::new(row.results);
+        core::iter::from_fn(|| Value::read(&mut from).ok()).count()
+    };
+    let of_row = |row: Row<'_>| match row.status {
+        Status::Done => count_results(row).max(1),
+        Status::Changed | Status::Full | Status::Failed => 1,
+        Status::Declined => 0,
+    };
+    Row::each(rows).map_while(Result::ok).map(of_row).sum()
 }
 
 /// The token bucket to which a request is charged.
@@ -379,6 +412,7 @@ impl Class {
 mod tests {
     use super::*;
     use crate::ids::ConnId;
+    use alloc::vec::Vec;
 
     const START: Time = Time(7 * SECOND_NS);
     const ONE: Charge = Charge { requests: 1, bytes: 100 };
@@ -453,6 +487,21 @@ mod tests {
         let refused = attempts(&mut Rates::new(&quota), false, Some(Code::Busy));
         let repeated = attempts(&mut Rates::new(&quota), true, None);
         assert_eq!([refused, repeated], [10_526 + 10, 5_263 + 5]);
+    }
+
+    #[test]
+    fn conditional_steps_are_free_only_as_a_part_of_one_command() {
+        let count = |keys: &[&[u8]]| {
+            let mut encoded = Vec::new();
+            for (at, key) in keys.iter().enumerate() {
+                let step = steps::Step::joined(steps::Key::named(key), steps::Action::Add(1));
+                steps::Step { is_conditional: at > 0, ..step }.write(&mut encoded);
+            }
+            count_requests(&encoded)
+        };
+        assert_eq!(count(&[&b"a"[..]; 3]), 1);
+        assert_eq!(count(&[&b"a"[..]; 300]), 100);
+        assert_eq!(count(&[b"a", b"b", b"c"]), 3);
     }
 
     #[test]

@@ -10,6 +10,9 @@
 //! the round's effects are proposed, and so do younger rounds. An older round never waits for a
 //! younger one: it takes the key, and the younger one's effects then fail their check.
 //!
+//! A key that the principal may not write is reserved only from the round's turn until the round is
+//! slow, so that a reader cannot stall its writers.
+//!
 //! # Invariants
 //!
 //! - Reservations only save work. The state machine checks all that a script read, so effects are
@@ -19,7 +22,7 @@
 
 use super::Leader;
 use super::base::reads::Query;
-use super::base::stage::{Awaited, Proposal, Staged};
+use super::base::stage::{Awaited, Proposal, Stage, Staged};
 use crate::effects::{RoundId, ScriptEvent, ScriptOrder};
 use crate::ids::{Index, SessionId};
 use crate::secret::Secret;
@@ -32,7 +35,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use keyspace::job::{Effects, Job, Request};
 use wire::Code;
-use wire::auth::{PrincipalId, Rights};
+use wire::auth::{PrincipalId, Rights, Verb};
 use wire::cache::steps;
 use wire::command::{CacheOp, Command, Encoded, Op};
 use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX};
@@ -66,6 +69,8 @@ struct Round {
     rights: Rights,
     /// The hashes of the reserved keys.
     reserved: BTreeSet<u64>,
+    /// The hashes of the keys that it uses but may not write, until it is slow.
+    read_only: BTreeSet<u64>,
     /// The sessions with a write that waits for this round. Their later writes wait too.
     delayed: BTreeSet<SessionId>,
     state: State,
@@ -151,6 +156,7 @@ impl Scripts {
             State::Running { asked: Some(key), .. } if self.is_ready(round, key, replica) => {
                 Time::ZERO
             }
+            State::Running { since, .. } if !round.read_only.is_empty() => *since + SLOW_AFTER,
             State::Running { since, .. } => *since + RUNS_FOR_MAX,
         };
         self.rounds.iter().map(of_round).min().unwrap_or(tracked.until)
@@ -251,6 +257,26 @@ impl Round {
         RoundId { group: replica.group, number: self.number }
     }
 
+    /// Reserves a key, or notes it for the round's turn if the principal may not write it.
+    fn reserve(&mut self, secret: Secret, key: &[u8]) {
+        let hash = secret.hash(key);
+        let may_write = self.rights.allows(Verb::CacheWrite, key);
+        if !may_write {
+            self.read_only.insert(hash);
+        }
+        if may_write || !matches!(self.state, State::Forming(None)) {
+            self.reserved.insert(hash);
+        }
+    }
+
+    /// Gives up the keys that the principal may not write. The writes that wait may then go on.
+    fn give_up_read_only(&mut self) {
+        for hash in core::mem::take(&mut self.read_only) {
+            self.reserved.remove(&hash);
+        }
+        self.delayed.clear();
+    }
+
     /// Refuses the requests of a running round, none of which has had an effect.
     fn cancel(&self, replica: &Replica, step: &mut Step<'_>, code: Code, hint: Hint) {
         let State::Running { requests, .. } = &self.state else { return };
@@ -299,6 +325,7 @@ impl Leader {
                 principal,
                 rights: rights.clone(),
                 reserved: BTreeSet::new(),
+                read_only: BTreeSet::new(),
                 delayed: BTreeSet::new(),
                 state: State::Forming(None),
             });
@@ -306,7 +333,7 @@ impl Leader {
         });
 
         let round = &mut scripts.rounds[at];
-        round.reserved.extend(keys_of(request.steps).map(|key| scripts.secret.hash(key)));
+        keys_of(request.steps).for_each(|key| round.reserve(scripts.secret, key));
         self.base.with(replica).hold_back(step, Awaited::Round(round.number), proposal);
     }
 
@@ -325,8 +352,8 @@ impl Leader {
 
         match event {
             ScriptEvent::Asks(key) => {
-                round.reserved.insert(scripts.secret.hash(key));
                 *asked = Some(key.into());
+                round.reserve(scripts.secret, key);
             }
             ScriptEvent::Ended(effects) => self.end_round(replica, step, at, effects),
         }
@@ -346,8 +373,16 @@ impl Leader {
                     round.cancel(replica, step, Code::Busy, Hint::retry(5));
                     true
                 }
-                State::Running { .. } => {
+                State::Running { since, .. } => {
+                    let is_slow = step.now >= since + SLOW_AFTER;
+                    let gives_up = is_slow && !round.read_only.is_empty();
+                    let number = round.number;
                     self.supply_key(replica, step, at);
+
+                    if gives_up {
+                        self.scripts.rounds[at].give_up_read_only();
+                        self.release_reservation(replica, step, number);
+                    }
                     false
                 }
             };
@@ -370,21 +405,26 @@ impl Leader {
             _ if step.now < scripts.turn_at(round) => return false,
             // The index is fixed now, so that requests that join later cannot postpone the start.
             _ => {
-                let writes = round.reserved.iter().map(|hash| scripts.last_write_of(*hash));
-                writes.max().unwrap_or(Index::ZERO)
+                let used = round.reserved.iter().chain(&round.read_only);
+                used.map(|hash| scripts.last_write_of(*hash)).max().unwrap_or(Index::ZERO)
             }
         };
+
+        let round = &mut scripts.rounds[at];
+        if matches!(round.state, State::Forming(None)) {
+            round.reserved.extend(&round.read_only);
+            round.state = State::Forming(Some(starts_after));
+        }
         if replica.applied < starts_after {
-            scripts.rounds[at].state = State::Forming(Some(starts_after));
             return false;
         }
 
-        let awaited = Awaited::Round(round.number);
-        let requests = Vec::from_iter(core::iter::from_fn(|| self.base.stage.take(awaited)));
+        let requests = take_requests(&mut self.base.stage, step, round.number);
         if requests.is_empty() {
             return true;
         }
 
+        let round = &scripts.rounds[at];
         let job = scripts.job(round, &requests, replica, step.now);
         step.effects.scripts.push(ScriptOrder::Run(round.id(replica), Box::new(job)));
         scripts.rounds[at].state = State::Running { since: step.now, requests, asked: None };
@@ -456,6 +496,23 @@ impl Leader {
             Query { caller, principal: proposal.sender.principal, level, encoded, deadline };
         self.on_read(replica, step, &query, &encoded.read());
     }
+}
+
+/// Takes a round's requests from the stage, and refuses each that repeats an earlier one. Both
+/// attempts would run, and later scripts would then see writes that are applied only once.
+fn take_requests(stage: &mut Stage, step: &mut Step<'_>, round: u64) -> Vec<Staged> {
+    let mut calls = BTreeSet::new();
+    let mut requests = Vec::new();
+    while let Some(staged) = stage.take(Awaited::Round(round)) {
+        let Proposal { caller, call, .. } = staged.proposal();
+        let is_new = calls.insert((call.session, call.sequence));
+        if is_new {
+            requests.push(staged);
+        } else {
+            step.responder().error(caller, Code::Busy, Hint::retry(5));
+        }
+    }
+    requests
 }
 
 fn request_of(staged: &Staged) -> CacheScripts<'_> {

@@ -108,6 +108,19 @@ impl Tail {
     }
 }
 
+impl Answer {
+    /// The memory of the replies that are known already, in bytes.
+    #[inline(always)]
+    fn bytes(&self) -> isize {
+        let bytes = match self {
+            Answer::Ready(reply) => reply.size(),
+            Answer::Exec(items) => items.iter().map(Item::bytes).sum(),
+            _ => 0,
+        };
+        bytes.cast_signed()
+    }
+}
+
 impl Item {
     fn bytes(&self) -> usize {
         match self {
@@ -126,8 +139,7 @@ impl<G: Guest> Connection<G> {
             return self.send_reply(now, now, spec, &reply);
         }
 
-        self.parts.count_reply(reply.size().cast_signed());
-        self.pending.push_back(Pending {
+        self.add_pending(Pending {
             spec,
             since: now,
             answer: Answer::Ready(reply),
@@ -139,6 +151,13 @@ impl<G: Guest> Connection<G> {
         });
     }
 
+    /// Adds a command that awaits its turn.
+    #[inline(always)]
+    pub(super) fn add_pending(&mut self, pending: Pending) {
+        self.parts.count_reply(pending.answer.bytes());
+        self.pending.push_back(pending);
+    }
+
     /// Answers a transaction without steps. No command may be pending.
     pub(super) fn answer_without_parts(
         &mut self,
@@ -146,7 +165,7 @@ impl<G: Guest> Connection<G> {
         spec: &'static Spec,
         answer: Answer,
     ) {
-        self.pending.push_back(Pending::new(spec, now, answer, false));
+        self.add_pending(Pending::new(spec, now, answer, false));
         self.answer_first(now, Ok(&[]), &[]);
     }
 
@@ -197,6 +216,8 @@ impl<G: Guest> Connection<G> {
     #[inline(always)]
     pub(super) fn answer_first(&mut self, now: Moment, result: Result<&[u8], Reply>, steps: &[u8]) {
         let Pending { spec, since, answer, .. } = self.pending.pop_front().expect("it is pending");
+        self.parts.count_reply(-answer.bytes());
+
         let start = self.begin_reply(result.as_ref().map_or(0, |it| it.len()));
         let out = &mut self.output.bytes;
 
@@ -207,10 +228,7 @@ impl<G: Guest> Connection<G> {
             (Answer::Shortcut(shortcut, limit), Ok(mut results)) => {
                 shortcut.reply(limit, &mut results).encode(self.protocol, out);
             }
-            (Answer::Ready(reply), _) => {
-                self.parts.count_reply(-reply.size().cast_signed());
-                reply.encode(self.protocol, out);
-            }
+            (Answer::Ready(reply), _) => reply.encode(self.protocol, out),
             (Answer::Watch(names), Ok(mut results)) => {
                 self.watches.add(names, &mut results);
                 Reply::OK.encode(self.protocol, out);

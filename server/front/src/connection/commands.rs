@@ -72,7 +72,7 @@ impl<G: Guest> Connection<G> {
                 bytes
             }
             Err(error) => {
-                self.refuse(cx.now, error);
+                self.refuse(error);
                 return false;
             }
         };
@@ -150,10 +150,7 @@ impl<G: Guest> Connection<G> {
             }),
             Ok(Command::Eval(eval)) => self.start_script(cx, plan, spec, eval, words),
             Ok(command) => self.run_control(cx, plan, spec, command),
-            Err(error) => {
-                self.watches.has_failed |= spec.name == "watch" && self.multi.is_none();
-                return self.reject(cx.now, Some(spec), error);
-            }
+            Err(error) => return self.reject(cx.now, Some(spec), error),
         };
 
         started.unwrap_or_else(|error| {
@@ -335,15 +332,17 @@ impl<G: Guest> Connection<G> {
         Start::Waits
     }
 
-    /// Answers an invalid command, which also makes an open transaction fail.
+    /// Answers a command that cannot run. That makes an open transaction fail, or the next one if
+    /// the command is `WATCH`.
     pub(super) fn reject(
         &mut self,
         now: Moment,
         spec: Option<&'static Spec>,
         error: Reply,
     ) -> Start {
-        if let Some(multi) = &mut self.multi {
-            multi.is_spoiled = true;
+        match &mut self.multi {
+            Some(multi) => multi.is_spoiled = true,
+            None => self.watches.has_failed |= spec.is_some_and(|it| it.name == "watch"),
         }
         self.answer(now, spec, error);
         Start::Started

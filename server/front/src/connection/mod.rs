@@ -53,6 +53,8 @@ pub struct Connection<G> {
     /// True if the last attempt to parse a command needed more input.
     is_starved: bool,
     ending: Ending,
+    /// The error with which the connection ends, until all earlier replies are in the output.
+    refusal: Option<Reply>,
 
     database: u8,
     protocol: Protocol,
@@ -117,6 +119,7 @@ impl<G: Guest> Connection<G> {
             parser,
             is_starved: true,
             ending: Ending::Open,
+            refusal: None,
             database: 0,
             protocol: Protocol::Resp2,
             muting: Muting::None,
@@ -154,9 +157,9 @@ impl<G: Guest> Connection<G> {
 
     /// Frees the input, and ends the connection with an error after its pending commands. The
     /// client takes that for the reply to its next command.
-    pub fn refuse(&mut self, now: Moment, error: Reply) {
+    pub fn refuse(&mut self, error: Reply) {
         if self.ending != Ending::Closing {
-            self.answer(now, None, error);
+            self.refusal = Some(error);
         }
         self.input = Buffer::default();
         self.parser = Parser::default();
@@ -235,7 +238,7 @@ impl<G: Guest> Connection<G> {
             Ending::InputEnded => self.is_starved,
             Ending::Closing => true,
         };
-        is_over && self.is_idle()
+        is_over && self.is_idle() && self.refusal.is_none()
     }
 
     /// Sends the parts that can be sent, and starts the commands that can start.
@@ -260,7 +263,12 @@ impl<G: Guest> Connection<G> {
             self.skips_until = None;
         }
         if let Err(error) = self.reserve_memory() {
-            self.refuse(cx.now, error);
+            self.refuse(error);
+        }
+        if self.is_idle()
+            && let Some(error) = self.refusal.take()
+        {
+            self.send_reply(cx.now, cx.now, None, &error);
         }
     }
 

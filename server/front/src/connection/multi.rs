@@ -183,6 +183,12 @@ impl<G: Guest> Connection<G> {
             words.clear();
             words.extend(values(encoded).flatten());
 
+            // Its reply is thousands of times as large as its words.
+            if spec.name == "command" {
+                planned.items.push(Item::Due(spec, encoded.into()));
+                continue;
+            }
+
             let units_before = plan.units().len();
             let item = match spec.parse(&words, plan) {
                 Ok(Command::Data(_) | Command::Eval(_)) if planned.has_keyspace => {

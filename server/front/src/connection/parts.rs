@@ -2,6 +2,11 @@
 //!
 //! The parts that are in flight for one shard or database are all in one lane. Only a lane of
 //! writes keeps the order of its batches, so in any other they are also in one batch.
+//!
+//! After a write that has had no effect, such as a `SET NX` of a lock that is taken, the next
+//! conditional one is first sent as a *trial*. That is a read, so a client that polls needs no
+//! commits. The shard stops before a trial that would change something, and it is then sent again
+//! as a write.
 
 use super::answers::Pending;
 use super::routing::Overlap;
@@ -15,6 +20,10 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::time::Duration;
 use wire::auth::PrincipalId;
+use wire::bytes::Reader;
+use wire::cache::ops::When;
+use wire::cache::steps::Action;
+use wire::cache::steps::results::Value;
 use wire::layout::Layout;
 use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 
@@ -47,6 +56,8 @@ pub(super) struct Parts {
     tenant: (PrincipalId, usize),
     /// The last time at which the connection has moved on. Waiting for that is no timeout.
     pub progressed_at: Moment,
+    /// True if the result of the last write suggests that it has had no effect.
+    was_write_void: bool,
 }
 
 enum State {
@@ -155,10 +166,11 @@ impl Parts {
             return (self.lanes.len() < LANES_MAX).then_some((wanted, None));
         };
         match (place.kind, wanted) {
-            (Kind::Write, Kind::Read | Kind::Write) => Some((Kind::Write, None)),
-            (Kind::Read, Kind::Read) | (Kind::Script, Kind::Read | Kind::Write | Kind::Script) => {
-                Some((place.kind, Some(place.batch)))
-            }
+            (_, Kind::Staged) => None,
+            (Kind::Write, Kind::Read | Kind::Trial | Kind::Write) => Some((Kind::Write, None)),
+            (Kind::Read | Kind::Trial, Kind::Read)
+            | (Kind::Trial, Kind::Trial)
+            | (Kind::Script, _) => Some((place.kind, Some(place.batch))),
             _ => None,
         }
     }
@@ -171,6 +183,15 @@ impl Parts {
                 *count += 1;
             }
             None => self.lanes.push((place, 1)),
+        }
+    }
+
+    #[inline(always)]
+    fn on_succeeded(&mut self, now: Moment, part: &Part, results: &[u8]) {
+        self.progressed_at = now;
+        if part.traits.writes {
+            let first = Value::read(&mut Reader::new(results));
+            self.was_write_void = matches!(first, Ok(Value::Nil | Value::Number(0)));
         }
     }
 
@@ -349,9 +370,12 @@ impl<G: Guest> Connection<G> {
 
         let is_large = steps.len() + part.sources_bytes() > APPLY_BYTES_MAX
             || part.traits.steps as usize > STEPS_MAX;
+        let is_native = cx.view.support == Support::Steps;
+        let may_try = self.parts.was_write_void && is_native && !part.is_resent;
         let wanted = match part.traits {
             _ if is_large || part.is_declined => Kind::Staged,
             Traits { has_script: true, .. } => Kind::Script,
+            Traits { writes: true, .. } if may_try && is_conditional(steps) => Kind::Trial,
             Traits { writes: true, .. } => Kind::Write,
             _ => Kind::Read,
         };
@@ -362,7 +386,6 @@ impl<G: Guest> Connection<G> {
         };
 
         let member = Member { connection: cx.id, number, part };
-        let is_native = cx.view.support == Support::Steps;
         let route = Route { epoch, is_native, target, kind, batch };
         match tenant.add(cx.now, route, member, steps) {
             Ok(place) => self.parts.on_sent(place),
@@ -392,7 +415,7 @@ impl<G: Guest> Connection<G> {
             other => other,
         };
         match &result {
-            Ok(_) => self.parts.progressed_at = now,
+            Ok(results) => self.parts.on_succeeded(now, part, results),
             Err(error) => self.note_failure(now, part.since, error),
         }
 
@@ -417,6 +440,7 @@ impl<G: Guest> Connection<G> {
     /// Takes back a part that has had no effect, to send it again.
     pub(super) fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]) {
         self.parts.on_landed(target);
+        self.parts.was_write_void = false;
         self.parts.put_back(member.number, Part { is_resent: true, ..member.part }, steps.to_vec());
     }
 
@@ -435,6 +459,7 @@ impl<G: Guest> Connection<G> {
             || self.skips_until.is_some()
             || self.parts.unsent > 0
             || !self.tail.is_empty()
+            || self.refusal.is_some()
     }
 
     /// Starts to skip the rest of the pipeline, if an error is a timeout.
@@ -449,6 +474,19 @@ impl<G: Guest> Connection<G> {
     pub(super) fn is_skipping(&self, now: Moment) -> bool {
         self.skips_until.is_some_and(|until| now < until)
     }
+}
+
+/// True if steps write only if their keys are in some state.
+#[cold]
+fn is_conditional(steps: &[u8]) -> bool {
+    decoded(steps).all(|step| match step.action {
+        Action::Rename(..) => false,
+        Action::Put(_, _, When::Absent | When::Present)
+        | Action::Delete
+        | Action::Expire(..)
+        | Action::Persist => true,
+        action => step.is_conditional || !action.writes(),
+    })
 }
 
 fn spans_shards(steps: &[u8], shards: Layout) -> bool {

@@ -142,13 +142,13 @@ impl<G: Guest> Connection<G> {
                 let may_span =
                     layout == KeyLayout::Spread || matches!(class, Class::Transaction { .. });
                 let part = Part { may_span: may_span && !is_one_key, ..part(traits, scripts) };
-                self.pending.push_back(pending);
+                self.add_pending(pending);
                 self.add_whole(cx, part, plan, target);
             }
             Some(Divided { parts, order }) => {
                 let readers = parts.iter().take_while(|(_, traits)| !traits.writes).count();
                 pending.divide(parts.len(), readers, order);
-                self.pending.push_back(pending);
+                self.add_pending(pending);
                 for (steps, traits) in parts {
                     let scripts = if traits.has_script { scripts.clone() } else { Vec::new() };
                     self.parts.add_unsent(Part { may_span: true, ..part(traits, scripts) }, steps);

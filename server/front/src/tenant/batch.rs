@@ -259,7 +259,7 @@ impl Batch {
 impl ShardRequest for Ask {
     fn facts(&self) -> &'static Facts {
         match &self.0 {
-            Request::List(list) if list.kind == Kind::Read => CacheQueries::FACTS,
+            Request::List(list) if list.kind.is_query() => CacheQueries::FACTS,
             Request::List(list) if list.kind == Kind::Write => CacheCommands::FACTS,
             Request::List(_) => CacheScripts::FACTS,
             Request::Cancel(_) => CallCancel::FACTS,
@@ -292,7 +292,7 @@ impl ShardRequest for Ask {
         let List { epoch: Epoch(epoch), ref name, ref steps, ref sources, .. } = *list;
         let is_retry = list.was_sent.replace(true).into();
         match list.kind {
-            Kind::Read => CacheQueries { epoch, name, steps }.encode(out),
+            Kind::Read | Kind::Trial => CacheQueries { epoch, name, steps }.encode(out),
             Kind::Write => {
                 let after = list.after.get();
                 CacheCommands { call, epoch, after, round: 0, name, steps }.encode(out);

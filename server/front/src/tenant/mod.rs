@@ -96,6 +96,9 @@ pub(crate) trait Recipients {
 pub(crate) enum Kind {
     /// Parts that only read.
     Read,
+    /// Writes that will probably have no effect, and are sent as reads. They have their own batches,
+    /// because the shard stops at one that has.
+    Trial,
     /// Parts that write, and reads that must follow them.
     Write,
     /// Parts with scripts, and any that must follow them.
@@ -141,7 +144,13 @@ struct Lane {
 }
 
 impl Kind {
-    const ALL: [Kind; 4] = [Kind::Read, Kind::Write, Kind::Script, Kind::Staged];
+    const ALL: [Kind; 5] = [Kind::Read, Kind::Trial, Kind::Write, Kind::Script, Kind::Staged];
+
+    /// True if the lane's requests are reads.
+    #[inline]
+    fn is_query(self) -> bool {
+        matches!(self, Kind::Read | Kind::Trial)
+    }
 
     /// The kind and the target of the lane with this index.
     #[inline]

@@ -216,7 +216,7 @@ impl<L> Tenant<L> {
     /// Plans to tell a batch's shard that its large results have arrived.
     #[inline]
     fn note_remembered(&mut self, now: Moment, kind: Kind, batch: &Batch, bytes: usize) {
-        if bytes > LARGE_RESULTS_BYTES && kind != Kind::Read && batch.call().is_some() {
+        if bytes > LARGE_RESULTS_BYTES && !kind.is_query() && batch.call().is_some() {
             let shard = self.core.shard_layout().shard(batch.name());
             self.unconfirmed.insert(shard, now + CONFIRM_AFTER);
         }

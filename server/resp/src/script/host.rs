@@ -131,7 +131,7 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
         }
 
         self.results.clear();
-        let budget = Budget { results_bytes: super::GROUP_BYTES_MAX, ..Budget::UNLIMITED };
+        let budget = &mut Budget { results_bytes: super::GROUP_BYTES_MAX, ..Budget::UNLIMITED };
         match self.overlay.run(&steps, budget, &mut self.results) {
             Ok(()) => Ok(shape.reply(&mut Reader::new(&self.results))),
             Err(Halt::Unavailable(refusal)) => {

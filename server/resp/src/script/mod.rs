@@ -36,7 +36,7 @@ const ENTRY_GROUP_BYTES_MAX: usize = 4 << 20;
 const JOB_TIME: Duration = Duration::from_millis(50);
 /// The size of the values that a job has loaded after which it starts no further group, in bytes.
 const JOB_BYTES: usize = 8 << 20;
-/// The time after which a group with scripts fails, instead of running its next command.
+/// The time after which a group fails, instead of running another script or copying more.
 const GROUP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the state of a key that a job lacks, or `None` if the job is cancelled.
@@ -225,14 +225,35 @@ impl Runner<'_, '_> {
             let is_plain =
                 |step: &&Step<'_>| !matches!(step.action, Action::Declare | Action::Script(_));
             let (plain, call) = part.split_at(part.iter().take_while(is_plain).count());
-            let budget = Budget { results_bytes, ..Budget::UNLIMITED };
-            self.overlay.run(plain, budget, results).map_err(|halt| self.stop_for(halt))?;
+            self.run_plain(plain, began, results_bytes, results)?;
 
             if let [declared @ .., Step { action: Action::Script(script), .. }] = call {
                 self.run_script(script, declared, results)?;
             }
             if results.len() > results_bytes {
                 return Err(self.stop_for(Halt::Exceeded));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs steps without scripts, in a group that `began` at that time. It checks the limits after
+    /// each command, because a short one can build or copy a large value.
+    fn run_plain(
+        &mut self,
+        steps: &[Step<'_>],
+        began: Duration,
+        results_bytes: usize,
+        results: &mut Vec<u8>,
+    ) -> Result<(), Stop> {
+        let work_bytes = self.overlay.group_bytes_max;
+        for command in steps.chunk_by(|_, next| next.is_conditional) {
+            let mut budget = Budget { results_bytes, work_bytes };
+            self.overlay.run(command, &mut budget, results).map_err(|halt| self.stop_for(halt))?;
+
+            let has_copied = budget.work_bytes < work_bytes;
+            if has_copied && self.interpreter.elapsed() >= began + GROUP_TIME_MAX {
+                return Err(Stop::Failed(errors::TRANSACTION_TOO_SLOW));
             }
         }
         Ok(())

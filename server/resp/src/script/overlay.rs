@@ -23,6 +23,8 @@ pub(super) struct Overlay<'f> {
     reads: Vec<(usize, Seen)>,
     /// The earlier states of the keys that the running group has written, oldest first.
     undo: Vec<(usize, State)>,
+    /// The length of `undo` at the last savepoint.
+    saved: usize,
     /// The number of the period since the last savepoint. A key's state is saved once in each.
     period: u32,
     /// The size of the keys and values that were loaded, and of those that the group has written.
@@ -77,6 +79,7 @@ impl<'f> Overlay<'f> {
             requests: Vec::new(),
             reads: Vec::new(),
             undo: Vec::new(),
+            saved: 0,
             period: 1,
             loaded_bytes: 0,
             loaded_before_group: 0,
@@ -105,11 +108,11 @@ impl<'f> Overlay<'f> {
     pub fn run(
         &mut self,
         steps: &[Step<'_>],
-        mut budget: Budget,
+        budget: &mut Budget,
         results: &mut Vec<u8>,
     ) -> Result<(), Halt<Refusal>> {
         let mut group = Group::default();
-        group.run(self, steps, &mut budget, results)?;
+        group.run(self, steps, budget, results)?;
 
         for draft in group.drafts() {
             if draft.is_changed || (draft.is_deleted && !draft.exists()) {
@@ -122,16 +125,20 @@ impl<'f> Overlay<'f> {
         Ok(())
     }
 
-    /// Returns a point to which the running group's writes can be undone.
+    /// Returns a point to which the running group's writes can be undone. It replaces the previous
+    /// one, so that at most two earlier states of a key are kept.
     pub fn savepoint(&mut self) -> usize {
+        self.undo.extract_if(self.saved.., |(_, before)| before.is_changed).for_each(drop);
+        self.saved = self.undo.len();
         self.period += 1;
-        self.undo.len()
+        self.saved
     }
 
     /// Undoes the writes since a savepoint. The keys that were read stay checked, because the
     /// reason for the undo may depend on them.
     pub fn roll_back(&mut self, savepoint: usize) {
         self.period += 1;
+        self.saved = savepoint;
         for (at, state) in self.undo.drain(savepoint..).rev() {
             let slot = &mut self.slots[at];
             self.written_bytes -= slot.written_bytes();
@@ -187,6 +194,7 @@ impl<'f> Overlay<'f> {
             state.has_new_value = false;
         }
         self.reads.clear();
+        self.saved = 0;
         self.period += 1;
         self.loaded_bytes += std::mem::take(&mut self.written_bytes);
         self.loaded_before_group = self.loaded_bytes;

@@ -21,8 +21,8 @@ use wire::message::{CacheHold, CacheList, CacheRequest, HoldStep};
 use wire::{Call, Code};
 
 const RENEW_EVERY: Duration = Duration::from_millis(HOLD_IDLE_MS as u64 / 4);
-/// The time for which a flush may keep other clients waiting before it commits.
-const FLUSH_WITHIN: Duration = Duration::from_secs(1);
+/// The number of pages of keys that a flush lists before it stages their deletion.
+const PAGES_STAGED_TOGETHER: usize = 64;
 
 /// A hold, and the client that has it.
 struct Hold<'a, S> {
@@ -34,7 +34,7 @@ struct Hold<'a, S> {
 }
 
 /// Deletes all keys of a database in the single layout at one moment. Returns false, and has no
-/// effect, if there are too many to find and stage in time.
+/// effect, if their names exceed what a hold can stage.
 ///
 /// # Errors
 /// The reply if a request has failed.
@@ -47,11 +47,7 @@ pub async fn flush(
     let prefix = epoch.layout().prefix(database);
     let flushed = async {
         let hold = Hold::begin(shards, epoch, prefix).await?;
-        let too_late = async {
-            shards.pause(FLUSH_WITHIN).await;
-            Err(Setback::TooLarge)
-        };
-        hold.commit_after(or(hold.stage_deletions(layout.shard(prefix)), too_late)).await
+        hold.commit_after(hold.stage_deletions(layout.shard(prefix))).await
     };
 
     match flushed.await {
@@ -137,19 +133,29 @@ impl<'a, S: Shards> Hold<'a, S> {
     /// Stages the deletion of each key of a shard that begins with the hold's name.
     async fn stage_deletions(&self, shard: u32) -> Result<((), bool), Setback> {
         let mut pages = Vec::new();
+        let mut has_writes = false;
         let mut cursor = 0;
-        while cursor != 0 || pages.is_empty() {
+        loop {
             let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: self.name };
             let listed = self.shards.request(Some(shard), CacheRequest::CacheList(list)).await;
             let (next, page) = listed.map_err(unapplied)?;
             pages.push(page);
             cursor = next;
-        }
 
+            if cursor == 0 || pages.len() == PAGES_STAGED_TOGETHER {
+                has_writes |= self.stage_listed(&std::mem::take(&mut pages)).await?;
+            }
+            if cursor == 0 {
+                return Ok(((), has_writes));
+            }
+        }
+    }
+
+    /// Stages the deletion of the keys in pages of a listing. Returns false if there are none.
+    async fn stage_listed(&self, pages: &[Bytes]) -> Result<bool, Setback> {
         let rows: Result<Vec<_>, _> = pages.iter().map(|page| read_rows(page)).collect();
         let rows = rows.map_err(|_| unapplied(Fault::unreadable()))?;
-        let has_writes = self.stage(rows.iter().flatten().map(|row| (row.key, Op::Delete))).await?;
-        Ok(((), has_writes))
+        self.stage(rows.iter().flatten().map(|row| (row.key, Op::Delete))).await
     }
 
     fn step(

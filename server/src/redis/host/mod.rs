@@ -193,7 +193,7 @@ impl Host {
                 io.close(self.remove(id));
             } else if guest.share.is_charged() && guest.unsent == 0 && guest.share.is_recalled() {
                 let error = failure::short_of_memory(&guest.share);
-                self.front.wake(id).expect("it exists").refuse(Moment(now.0), error);
+                self.front.wake(id).expect("it exists").refuse(error);
             }
         }
 

@@ -1,5 +1,6 @@
 //! The encoding of steps.
 
+use super::HEADER_KEY_BYTES_MIN;
 use super::results::Status;
 use super::{Action, Key, NEVER, Script, Seen, Step};
 use crate::bytes::{Put, Reader};
@@ -228,13 +229,27 @@ fn read_step<'a>(from: &mut Reader<'a>) -> Result<Step<'a>, WireError> {
     }
 
     let name = read_name(from)?;
-    let header = if flags & HAS_HEADER != 0 { read_key(from)? } else { &[] };
+    let header = if flags & HAS_HEADER != 0 { read_header(from)? } else { &[] };
     Ok(Step {
         joins: flags & JOINS != 0,
         is_conditional: flags & IS_CONDITIONAL != 0,
         key: Key { name, header },
         action: read_action(kind, from)?,
     })
+}
+
+/// Reads a key's header, which may be empty. A step reveals whether an entry begins with its header,
+/// so one of any form would let a writer guess a value byte by byte.
+fn read_header<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
+    let header = read_key(from)?;
+    let is_valid = match header.split_first_chunk() {
+        Some((length, key)) => {
+            usize::from(u16::from_le_bytes(*length)) == key.len()
+                && key.len() >= HEADER_KEY_BYTES_MIN
+        }
+        None => header.is_empty(),
+    };
+    if is_valid { Ok(header) } else { Err(WireError::Malformed) }
 }
 
 #[inline(always)]
@@ -267,7 +282,7 @@ fn read_action<'a>(kind: u8, from: &mut Reader<'a>) -> Result<Action<'a>, WireEr
         kind::PERSIST => Action::Persist,
         kind::RENAME => {
             let when = read_when(from)?;
-            Action::Rename(Key { name: read_name(from)?, header: read_key(from)? }, when)
+            Action::Rename(Key { name: read_name(from)?, header: read_header(from)? }, when)
         }
         kind::WATCH => Action::Watch { existed: read_flag(from)?, mark: from.u64()? },
         kind::DECLARE => Action::Declare,
@@ -346,7 +361,8 @@ fn read_ttl(from: &mut Reader<'_>) -> Result<Ttl, WireError> {
 mod tests {
     use super::*;
 
-    const LONG: Key<'static> = Key { name: b"redis0/long", header: b"header" };
+    /// The header of a key with 257 bytes.
+    const LONG: Key<'static> = Key { name: b"redis0/long", header: &[1; 259] };
 
     fn actions() -> [Action<'static>; 27] {
         use Action::*;
@@ -387,6 +403,21 @@ mod tests {
             Remove,
             Answer(Status::Failed, b"ERR"),
         ]
+    }
+
+    #[test]
+    fn a_header_that_could_probe_a_value_is_refused() {
+        for header in [&b"s"[..], b"\x01\0s", &[1; 258], &[1; 260]] {
+            let key = Key { header, ..LONG };
+            for step in [
+                Step::joined(key, Action::Persist),
+                Step::joined(LONG, Action::Rename(key, When::Always)),
+            ] {
+                let mut encoded = Vec::new();
+                step.write(&mut encoded);
+                assert_eq!(each(&encoded).next(), Some(Err(WireError::Malformed)));
+            }
+        }
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub use codec::{begin_group, each, first_name, put_value, values};
 
 /// The size of a script's SHA-1 digest in hexadecimal, in bytes.
 pub const DIGEST_BYTES: usize = 40;
+/// The minimum size of the key in a [header](Key::header), in bytes.
+const HEADER_KEY_BYTES_MIN: usize = 256;
 /// The deadline of an entry that does not expire.
 pub const NEVER: u64 = u64::MAX;
 
@@ -46,7 +48,8 @@ pub struct Step<'a> {
 pub struct Key<'a> {
     /// The cache key.
     pub name: &'a [u8],
-    /// The bytes that precede the value in the entry. An entry that lacks them counts as absent.
+    /// The bytes that precede the value in the entry: none, or a key of at least 256 bytes after
+    /// its length as a u16. An entry that lacks them counts as absent.
     pub header: &'a [u8],
 }
 

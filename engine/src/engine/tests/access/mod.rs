@@ -9,6 +9,7 @@ mod pressure;
 mod quotas;
 mod rights;
 mod shares;
+mod steps;
 
 use super::*;
 use crate::ids::SessionId;

@@ -103,6 +103,18 @@ fn the_scripts_that_wait_for_a_round_form_one_round_that_sees_its_writes() {
 }
 
 #[test]
+fn a_call_runs_only_once_in_a_round() {
+    let mut node = Node::new();
+    node.send_script(1, KEY, 0);
+    node.send_script(1, KEY, 1);
+    node.send_script(2, KEY, 0);
+
+    let (_, job) = node.begun_round();
+    assert_eq!(Vec::from_iter(job.requests.iter().map(|it| it.sequence)), [1, 2]);
+    assert_eq!(node.codes(), [Some(Code::Busy)]);
+}
+
+#[test]
 fn an_undeclared_key_is_supplied_with_the_writes_that_were_proposed_before() {
     let mut node = Node::new();
     node.send_script(1, b"other", 0);

@@ -7,7 +7,8 @@
 //!
 //! - No group runs after one that did not, nor after a group of effects that has failed. A later
 //!   script may have seen that group's writes.
-//! - A call's results are remembered for its retries, within a limit for the whole shard.
+//! - A call's results are remembered for its retries, within its principal's share of a limit for
+//!   the whole shard.
 
 use super::{Change, Pending, has_every_key};
 use crate::ids::SessionId;
@@ -65,12 +66,13 @@ enum Next {
 }
 
 impl Cache {
-    /// Applies groups of steps.
+    /// Applies groups of steps, for the session in slot `session`.
     #[inline(never)]
     pub(in crate::machine) fn run_commands(
         &mut self,
         registry: &mut SessionRegistry,
         range: Range,
+        session: u32,
         request: &CacheCommands<'_>,
     ) -> Verdict {
         let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
@@ -81,7 +83,7 @@ impl Cache {
             return Verdict::NotYet;
         }
 
-        let mut rows = Rows::new(steps.len(), self.room_for_results(registry));
+        let mut rows = Rows::new(steps.len(), self.room_for_results(registry, session));
         let mut probes = self.prefetch_all(steps.iter().flat_map(Step::names)).into_iter();
         let mut handles = Vec::new();
         let mut group = Group::default();
@@ -116,7 +118,7 @@ impl Cache {
         Verdict::Now(Outcome::Results(Results::new(request.round, mark, &rows.encoded)))
     }
 
-    /// Runs groups of steps that only read, at time `at`.
+    /// Runs groups of steps at time `at`, up to the first one that would change something.
     pub(in crate::machine) fn run_queries(
         &self,
         registry: &SessionRegistry,
@@ -125,14 +127,14 @@ impl Cache {
         at: Elapsed,
     ) -> View<'static> {
         let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
-            Ok(steps) if steps.iter().any(|it| it.action.writes()) => {
+            Ok(steps) if steps.iter().any(|it| matches!(it.action, Action::Rename(..))) => {
                 return View::Refused(Code::BadMessage);
             }
             Ok(steps) => steps,
             Err(code) => return View::Refused(code),
         };
 
-        // No step writes, so each has one name.
+        // No step renames, so each has one name.
         let now = registry.expiry_time(at.max(registry.clock()));
         let probes = self.prefetch_all(steps.iter().map(|it| it.key.name));
         let mut handles = Vec::with_capacity(steps.len());
@@ -149,7 +151,10 @@ impl Cache {
         let mut rest = &handles[..];
         for steps in steps.chunk_by(|_, next| next.joins) {
             reader.handles = rest.split_off(..steps.len()).expect("each step has one").iter();
-            let ran = rows.run(&mut group, &mut reader, steps);
+            let mut ran = rows.run(&mut group, &mut reader, steps);
+            if ran.is_ok() && group.drafts().iter().any(|it| has_effect(registry, it)) {
+                ran = Err(Ended::Postponed);
+            }
             if rows.finish(steps, ran) == Next::Stops {
                 break;
             }
@@ -218,11 +223,11 @@ impl Cache {
         }
     }
 
-    /// The size that the results of a call may have, in bytes.
-    fn room_for_results(&self, registry: &SessionRegistry) -> usize {
+    /// The size that the results of a session's call may have, in bytes.
+    fn room_for_results(&self, registry: &SessionRegistry, session: u32) -> usize {
         let limit = self.bytes_max / REMEMBERED_PART;
         let limit = limit.clamp(REMEMBERED_BYTES_MIN, REMEMBERED_BYTES_MAX);
-        let room = limit.saturating_sub(registry.remembered_bytes()) as usize;
+        let room = registry.room_for_results(session, limit) as usize;
         room.clamp(REMEMBERED_FREE_BYTES, RESULTS_BYTES_MAX)
     }
 
@@ -348,6 +353,12 @@ impl Entries for Reader<'_> {
         // Another round may have run the same call, with other effects.
         results.mark().filter(|_| results.round() == self.round)
     }
+}
+
+/// True if storing a draft would change the state. Deleting an absent key ends a running fill.
+#[inline(always)]
+fn has_effect(registry: &SessionRegistry, draft: &Draft<'_, Handle>) -> bool {
+    draft.is_changed || (draft.is_deleted && registry.fills.is_running(draft.name))
 }
 
 #[inline(always)]

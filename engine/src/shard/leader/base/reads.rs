@@ -10,7 +10,7 @@
 
 use crate::level::Level;
 use crate::machine::{Probe, ReadAt, View};
-use crate::shard::clients::caller::Caller;
+use crate::shard::clients::caller::{Caller, CallerFlags};
 use crate::shard::clients::filter;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::reads::ReadBarrier;
@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 use wire::auth::PrincipalId;
 use wire::command::Encoded;
 use wire::command::Read;
-use wire::message::CacheChanges;
+use wire::message::{CacheChanges, QueueRows};
 use wire::{Code, Kind};
 
 /// The keep time that forbids a near cache to keep an entry.
@@ -230,12 +230,16 @@ fn answer(
         return Served::NothingToReport;
     }
 
-    let mut responder = step.responder();
-    let is_admitted = responder.admits_reply(caller, body.len());
+    let is_admitted = step.responder().admits_reply(caller, body.len());
     if !is_admitted {
         return Served::Deferred;
     }
-    responder.reply(caller, kind, |b| b.extend_from_slice(&body));
+
+    if caller.has(CallerFlags::REFUNDABLE) && matches!(read, Read::Queries(_)) {
+        let reply = QueueRows::view(&body).expect("it was just encoded");
+        step.shared.conns.refund_unanswered(caller, reply.rows);
+    }
+    step.responder().reply(caller, kind, |b| b.extend_from_slice(&body));
     Served::Handled
 }
 
