@@ -393,14 +393,28 @@ impl Raft {
         }
         self.applied = index;
 
-        // Trimming causes CPU cache misses, so wait until it frees a worthwhile amount.
+        if let Some(held_bytes) = self.bytes_worth_trimming() {
+            let wanted = self.log.kept_from(self.kept_bytes());
+            self.log.drop_to(self.last_droppable(wanted, held_bytes));
+        }
+    }
+
+    /// Drops the oldest of the entries that a group without followers keeps, if that one is large.
+    /// Otherwise each idle shard of a node could hold a megabyte.
+    pub fn trim_large_entry(&mut self) {
+        if let Some(held_bytes) = self.bytes_worth_trimming().filter(|_| self.is_alone()) {
+            let wanted = self.log.kept_from(self.kept_bytes()).next();
+            self.log.drop_to(self.last_droppable(wanted, held_bytes));
+        }
+    }
+
+    /// Returns the size of the log in memory, if trimming would free enough to be worth its CPU
+    /// cache misses.
+    #[inline]
+    fn bytes_worth_trimming(&self) -> Option<u64> {
         let held_bytes = self.log.bytes_after(self.log.first_index().prev());
         let slack_bytes = self.limits.log_kept / LOG_SLACK_DIVISOR;
-        if held_bytes <= (self.kept_bytes() + slack_bytes) as u64 {
-            return;
-        }
-
-        self.log.drop_to(self.last_droppable(held_bytes));
+        (held_bytes > (self.kept_bytes() + slack_bytes) as u64).then_some(held_bytes)
     }
 
     /// The bytes of the newest entries that stay in memory for followers. A node with many groups
@@ -415,18 +429,12 @@ impl Raft {
         self.configuration().members().len() == 1
     }
 
-    /// Returns the highest index up to which entries may be dropped from memory. `held_bytes` is
+    /// Returns the highest index up to `wanted` that may be dropped from memory. `held_bytes` is
     /// the size of the log in memory. Each step is one more reason to keep entries.
     #[inline]
-    fn last_droppable(&self, held_bytes: u64) -> Index {
-        // Keep the newest `kept_bytes`, and all entries that are not yet applied or not yet
-        // handed to the WAL.
-        let mut drop_to = self.log.kept_from(self.kept_bytes());
-        if self.is_alone() {
-            // The oldest of those entries may be far larger than `kept_bytes`.
-            drop_to = drop_to.next();
-        }
-        drop_to = drop_to.min(self.applied).min(self.durability.emitted());
+    fn last_droppable(&self, wanted: Index, held_bytes: u64) -> Index {
+        // Keep all entries that are not yet applied or not yet handed to the WAL.
+        let mut drop_to = wanted.min(self.applied).min(self.durability.emitted());
 
         // A log may be configured to keep a longer run of its newest entries (its *tail*), so that
         // a change of leader causes no snapshot.

@@ -442,8 +442,9 @@ impl Log {
                 self.recycle_first_chunk();
             }
         } else {
-            // No entry is left. Keep only the last chunk, and reuse it in place.
-            while self.chunks.len() > 1 {
+            // No entry is left. Keep only the last chunk, and reuse it in place unless it is large.
+            let is_usual = self.chunks.back().is_some_and(|it| it.limit == self.chunk_bytes);
+            while self.chunks.len() > usize::from(is_usual) {
                 self.recycle_first_chunk();
             }
             if let Some(last) = self.chunks.back_mut() {

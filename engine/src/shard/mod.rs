@@ -405,8 +405,10 @@ impl Shard {
         }
     }
 
-    /// Sends the shard's budget report to the meta shard's leader.
+    /// Frees log memory that is not needed, and sends the shard's budget report to the meta shard's
+    /// leader.
     pub(crate) fn report_budget(&mut self, step: &mut Step<'_>) {
+        self.replica.raft.trim_large_entry();
         if let Some(leader) = &mut self.leader {
             leader.admission.report(&mut leader.base.with(&mut self.replica), step);
         }

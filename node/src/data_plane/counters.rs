@@ -35,16 +35,19 @@ pub struct Count(AtomicU64);
 
 impl Count {
     /// Adds `n`. Only the owning thread may call this.
+    #[inline]
     pub fn add(&self, n: u64) {
         self.set(self.get() + n);
     }
 
     /// Sets the value. Only the owning thread may call this.
+    #[inline]
     pub fn set(&self, n: u64) {
         self.0.store(n, Ordering::Relaxed);
     }
 
     /// The current value.
+    #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -61,6 +64,7 @@ pub struct Histogram {
 
 impl Histogram {
     /// Records a sample.
+    #[inline]
     pub fn record(&self, number: u64) {
         let bucket = number.bit_width() as usize;
         self.buckets[bucket.min(BUCKETS - 1)].add(1);

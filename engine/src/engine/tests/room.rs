@@ -112,6 +112,7 @@ fn a_shard_without_followers_keeps_little_of_its_log_in_memory() {
         assert_eq!(node.codes(), [None]);
     }
 
+    (0..4).for_each(|_| node.pass(Duration::from_millis(500)));
     let held_bytes = node.engine.shards()[1].raft().log().bytes_after(crate::ids::Index::ZERO);
     assert!(held_bytes < 200_000, "{held_bytes}");
 }

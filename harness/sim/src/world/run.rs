@@ -14,6 +14,9 @@ use engine::time::{Duration, Time};
 const CONVERGES_WITHIN: Duration = Duration::from_secs(30);
 /// The additional time for each split beyond the first few, because shards split one at a time.
 const SPLIT_LASTS: Duration = Duration::from_secs(1);
+/// The additional time for each shard with the feature `Tight`, whose workers fill the whole budget
+/// one call at a time.
+const FILLING_LASTS: Duration = Duration::from_millis(250);
 
 /// Simulates a cluster and checks the run.
 ///
@@ -61,7 +64,8 @@ impl World {
     fn converge(&mut self) -> Result<(), Failure> {
         let splits =
             if self.layout.is_small() { 0 } else { self.layout.target - self.layout.shards };
-        let deadline = self.now + CONVERGES_WITHIN + SPLIT_LASTS * splits;
+        let filled = if self.options.has(Feature::Tight) { self.layout.target } else { 0 };
+        let deadline = self.now + CONVERGES_WITHIN + SPLIT_LASTS * splits + FILLING_LASTS * filled;
         while !self.has_converged() {
             if self.now >= deadline {
                 return Err(Failure::Liveness(self.describe_divergence()));
