@@ -414,6 +414,8 @@ pub const HOLDS_MAX: usize = 64;
 pub const STAGED_LISTS_PER_ENTRY_MAX: usize = 8;
 /// The size of staged lists after which an entry applies no further one, in bytes.
 pub const STAGED_BYTES_PER_ENTRY_MAX: usize = 1 << 20;
+/// The maximum number of flushed cache entries that one log entry removes.
+pub const FLUSHED_PER_ENTRY_MAX: usize = 4096;
 /// The bytes of stored values that the steps of one request may copy.
 pub const STEPS_WORK_BYTES_MAX: usize = 8 << 20;
 /// The size of results that a call with steps may always leave in its session, in bytes. That is

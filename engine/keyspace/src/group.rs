@@ -39,8 +39,8 @@ pub enum Halt<E> {
     Stale,
     /// The group exceeds its budget.
     Exceeded,
-    /// The group has a script, which needs an interpreter.
-    Script,
+    /// The group has a script or a flush, which the caller must run itself.
+    Unsupported,
     /// A key cannot be used now.
     Unavailable(E),
 }
@@ -121,7 +121,7 @@ impl<'a, H: Copy> Group<'a, H> {
         let handle = self.drafts[at].handle;
 
         match step.action {
-            Action::Script(_) => return Err(Halt::Script),
+            Action::Script(_) | Action::Flush => return Err(Halt::Unsupported),
             Action::Declare => return Ok(true),
             Action::Expect(seen) => return check_seen(entries, handle, seen),
             Action::Watch { mark, existed } => {
@@ -258,6 +258,7 @@ fn apply<'a, H>(key: &mut Editor<'_, 'a, H>, action: Action<'a>, results: &mut V
 
         Action::Mark
         | Action::Rename(..)
+        | Action::Flush
         | Action::Watch { .. }
         | Action::Declare
         | Action::Script(_)

@@ -10,6 +10,7 @@ use super::shards::Shards;
 use crate::effects::Effects;
 use crate::health::WallClock;
 use crate::ids::{ConnId, GroupId, SessionId};
+use crate::machine::Machine;
 use crate::shard::Caller;
 use crate::shard::clients::access::{Applicant, Lapsed, Rejection, Sender, TenantId};
 use crate::shard::clients::rates::Exceeded;
@@ -21,8 +22,9 @@ use crate::time::Time;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::auth::Credential;
-use wire::command::{Command, Op, SessionOp};
+use wire::command::{CacheOp, Command, Op, Read, SessionOp};
 use wire::layout::SHARDS_MAX;
+use wire::message::HoldStep;
 use wire::request::Facts;
 
 /// The retry delay suggested to a client that has reached its connection quota, in milliseconds.
@@ -164,7 +166,13 @@ impl Engine {
         let TenantRequest { tenant, shard, command, facts } = request;
         let conns = &mut self.shared.conns;
         let is_repeated = || repeats_applied_call(&self.shards, shard, command);
-        match conns.access.admit(now, tenant, command, facts, caller.bytes, is_repeated) {
+        let mut admitted =
+            conns.access.admit(now, tenant, command, facts, caller.bytes, is_repeated);
+        if admitted.is_err() && continues_hold(&self.shards, shard, command) {
+            admitted = Ok(conns.access.admit_in_debt(now, tenant, command, caller.bytes));
+        }
+
+        match admitted {
             Ok(admitted) => {
                 *caller = caller.with(admitted.flags);
                 if let Some(requests) = admitted.list_requests {
@@ -261,14 +269,33 @@ impl Engine {
 /// run again.
 #[inline(never)]
 fn repeats_applied_call(shards: &Shards, shard: u32, command: &Command<'_>) -> bool {
-    if command.call.is_none() || shard >= SHARDS_MAX {
-        return false;
-    }
-    let Some(at) = shards.position_of(GroupId::of_shard(shard)) else { return false };
-    let State::Data(machine) = shards[at].state() else { return false };
+    let machine = machine_of(shards, shard).filter(|_| command.call.is_some());
+    let Some(machine) = machine else { return false };
 
     // A new acquire of a lock that its owner holds adds nothing either, but is a call of its own.
     // So ask about the call's identity alone, with an operation that names no lock.
     let identity = Command { op: Op::Session(SessionOp::RenewOwner), ..*command };
     machine.adds_nothing(&identity)
+}
+
+/// True if the command belongs to a hold that this engine's replica of `shard` has. Other clients
+/// wait for it, so no quota may delay it.
+#[cold]
+fn continues_hold(shards: &Shards, shard: u32, command: &Command<'_>) -> bool {
+    let (hold, key) = match &command.op {
+        Op::Cache(CacheOp::Hold(it)) if it.step != HoldStep::Begin => (it.hold, it.name),
+        Op::Read(Read::Fetch(it)) => (it.hold, it.key),
+        _ => return false,
+    };
+    machine_of(shards, shard).is_some_and(|machine| machine.has_open_hold(hold, key))
+}
+
+fn machine_of(shards: &Shards, shard: u32) -> Option<&Machine> {
+    if shard >= SHARDS_MAX {
+        return None;
+    }
+    match shards[shards.position_of(GroupId::of_shard(shard))?].state() {
+        State::Data(machine) => Some(machine),
+        _ => None,
+    }
 }

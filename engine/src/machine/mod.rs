@@ -538,6 +538,16 @@ impl Machine {
         self.cache.owner_of(key)
     }
 
+    /// The keys with this prefix that near caches own, each with its owner.
+    pub fn owners_under(&self, prefix: &[u8]) -> impl Iterator<Item = (&[u8], SessionId)> {
+        self.cache.owners_under(prefix)
+    }
+
+    /// True if the hold with this id covers `key`, and is not committed yet.
+    pub fn has_open_hold(&self, id: u64, key: &[u8]) -> bool {
+        self.cache.holds.admit(id, &[key])
+    }
+
     /// The near-cache sharing mode for a key, and the time at which it was set.
     pub fn sharing(&self, key: &[u8]) -> (NearCacheMode, Elapsed) {
         self.cache.sharing(key)

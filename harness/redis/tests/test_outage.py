@@ -77,3 +77,19 @@ def test_a_script_that_waited_too_long_gets_a_true_error(cluster, raw):
     assert any(str(it).startswith(("-TRYAGAIN", "-TIMEOUT")) for it in replies)
     assert raw("EVAL", INCREMENT, 1, "{t}last") == 1
     check_outcomes(raw, {f"{{t}}{n}": replies[n] for n in range(0, 16, 2)})
+
+
+def test_a_node_finds_the_new_leaders_while_one_that_it_has_never_reached_is_stalled():
+    with running(3, layout="single") as cluster:
+        stalled, serving, _ = cluster.nodes
+
+        def write(database):
+            with Raw(serving) as raw:
+                assert raw("SELECT", database) == "+OK"
+                wait_for("a write to succeed", lambda: raw("SET", "key", 1) == "+OK")
+
+        pause(stalled.process)
+        try:
+            in_parallel(write, range(16))
+        finally:
+            stalled.process.send_signal(signal.SIGCONT)

@@ -91,7 +91,7 @@ def test_contended_transactions_all_succeed(cluster):
 
 
 def test_a_flush_is_atomic(cluster, raw):
-    keys = [f"key{n}" for n in range(3000)]
+    keys = [f"key{n}" for n in range(10_000)]
 
     def read_all():
         with Raw(cluster.nodes[1]) as reader:
@@ -102,3 +102,15 @@ def test_a_flush_is_atomic(cluster, raw):
             assert raw("MSET", *(word for key in keys for word in (key, 1))) == "+OK"
             assert raw("FLUSHDB") == "+OK"
             assert raw("DBSIZE") == 0
+
+
+def test_a_flush_reaches_near_caches(cluster, raw):
+    def read():
+        return cluster.nodes[1].request("GET", "/v1/cache/redis0/%7Bdb0%7Dkey?freshness=near")
+
+    for _ in range(5):
+        assert raw("SET", "key", "value") == "+OK"
+        for _ in range(20):
+            assert read() == (200, b"value")
+        assert raw("FLUSHDB") == "+OK"
+        assert read()[0] == 404

@@ -5,9 +5,14 @@ use super::login::Permit;
 use super::store::Store;
 use super::{cursor, failure};
 use client::cache::List;
-use resp::staged::{self, Support};
+use resp::staged::Support;
 use resp::{Keyspace, Pattern, Reply, Shards, errors, key};
-use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
+use std::ops::Range;
+use wire::Call;
+use wire::cache::redis::{self, DATABASES, Epoch, KeyLayout, Usage};
+use wire::cache::steps::results::{Row, Status};
+use wire::cache::steps::{Action, Key, Step};
+use wire::message::{CacheCommands, CacheRequest};
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
@@ -25,12 +30,27 @@ pub async fn run(
 ) -> Result<Reply, Reply> {
     let has_epochs = store.view.support >= Support::Holds;
     let prefix = store.layout().prefix(database);
-    let has_counts = store.view.support >= Support::Steps;
-    if command == Keyspace::Size && has_counts && permit.reads_all(prefix) {
+    let has_steps = store.view.support >= Support::Steps;
+    if command == Keyspace::Size && has_steps && permit.reads_all(prefix) {
         return Ok(Reply::Integer(counted_keys(store, database).await?.cast_signed()));
     }
 
-    let reply = run_unchecked(store, permit, database, command).await?;
+    let flushed = match command {
+        Keyspace::Flush => {
+            Some((database..database + 1, format!("FLUSHDB of database {database}")))
+        }
+        Keyspace::FlushAll => Some((0..DATABASES, "FLUSHALL".into())),
+        _ => None,
+    };
+    if let Some((databases, description)) = flushed {
+        databases.clone().try_for_each(|it| permit.flush(store.layout().prefix(it)))?;
+        permit.audit(&description);
+        if has_steps && store.layout() == KeyLayout::Single {
+            return flush_at_once(store, databases).await;
+        }
+    }
+
+    let reply = run_unchecked(store, database, command).await?;
     // A listing carries no epoch, so it would miss keys if a conversion had begun meanwhile.
     if has_epochs {
         usage(store, 1, database).await?;
@@ -60,12 +80,7 @@ async fn usage(store: &Store, shards: u32, database: u8) -> Result<Vec<Usage>, R
     Ok(all.iter().map(|(_, usage)| usage[usize::from(database)]).collect())
 }
 
-async fn run_unchecked(
-    store: &Store,
-    permit: &Permit,
-    database: u8,
-    command: Keyspace,
-) -> Result<Reply, Reply> {
+async fn run_unchecked(store: &Store, database: u8, command: Keyspace) -> Result<Reply, Reply> {
     let prefix = store.layout().prefix(database);
     match command {
         Keyspace::Keys(pattern) => keys(store, prefix, &pattern).await,
@@ -79,15 +94,8 @@ async fn run_unchecked(
             }
             Ok(Reply::Integer(count))
         }
-        Keyspace::Flush => {
-            permit.flush(prefix)?;
-            permit.audit(&format!("FLUSHDB of database {database}"));
-            flush(store, database).await
-        }
+        Keyspace::Flush => delete(store, prefix, |_| true).await,
         Keyspace::FlushAll => {
-            (0..DATABASES)
-                .try_for_each(|database| permit.flush(store.layout().prefix(database)))?;
-            permit.audit("FLUSHALL");
             let is_redis_key = |key: &[u8]| {
                 redis::database_of(key).is_some_and(|it| key.starts_with(store.layout().prefix(it)))
             };
@@ -96,17 +104,37 @@ async fn run_unchecked(
     }
 }
 
-/// Deletes a database's keys at one moment if it can, and otherwise page by page.
-async fn flush(store: &Store, database: u8) -> Result<Reply, Reply> {
-    if store.layout() == KeyLayout::Single {
-        let cluster = store.cluster().await?;
-        let is_flushed =
-            staged::flush(&cluster, cluster.0.layout(), store.view.epoch, database).await?;
-        if is_flushed {
-            return Ok(Reply::OK);
+/// Has the shard of each database delete all of its keys at one moment.
+async fn flush_at_once(store: &Store, databases: Range<u8>) -> Result<Reply, Reply> {
+    let cluster = store.cluster().await?;
+    let Epoch(epoch) = store.view.epoch;
+    let send = |database| {
+        let name = KeyLayout::Single.prefix(database);
+        let mut steps = Vec::new();
+        Step { joins: false, ..Step::joined(Key::named(name), Action::Flush) }.write(&mut steps);
+
+        let request =
+            CacheCommands { call: Call::NONE, epoch, after: 0, round: 0, name, steps: &steps };
+        cluster.request(None, CacheRequest::CacheCommands(request))
+    };
+
+    let mut has_flushed = false;
+    let mut errors = Vec::new();
+    for call in Vec::from_iter(databases.map(send)) {
+        match call.await {
+            Ok((_, rows)) if Row::each(&rows).flatten().any(|it| it.status == Status::Done) => {
+                has_flushed = true;
+            }
+            Ok(_) => errors.push(errors::OOM),
+            Err(fault) => errors.push(fault.into()),
         }
     }
-    delete(store, store.layout().prefix(database), |_| true).await
+
+    match errors.into_iter().max_by_key(errors::is_timeout) {
+        None => Ok(Reply::OK),
+        Some(error) if has_flushed && !errors::is_timeout(&error) => Err(errors::in_part(&error)),
+        Some(error) => Err(error),
+    }
 }
 
 /// Deletes the keys that start with `prefix` and for which `selects` returns true.

@@ -496,7 +496,8 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
         }
 
         /// Like [`CacheCommands`], but it stops before the first group that would change something,
-        /// and takes no rename. It is linearizable, and is not logged. Answered with [`QueueRows`].
+        /// and takes no rename or flush. It is linearizable, and is not logged. Answered with
+        /// [`QueueRows`].
         0x67 CacheQueries<'a> "read": level 24, reads -> QueueRows {
             /// The epoch of the Redis databases, as the sender knows it.
             epoch: u64 = 0,

@@ -21,6 +21,10 @@ use wire::{Code, name};
 pub(super) struct KeyCounts([u64; DATABASES as usize]);
 
 impl KeyCounts {
+    pub(super) fn of(&self, database: u8) -> u64 {
+        self.0[usize::from(database)]
+    }
+
     /// Counts a cache entry that is created (1) or removed (-1).
     #[inline(always)]
     pub(super) fn count(&mut self, key: &[u8], change: i64) {
@@ -136,7 +140,7 @@ impl Cache {
         for database in (0..DATABASES).filter(|it| databases >> it & 1 == 1) {
             let namespace = name::namespace(redis::prefix(database));
             let mut usage = self.usage(namespace, registry.expiry_time(at));
-            usage.keys = self.database_keys.0[usize::from(database)];
+            usage.keys = self.database_keys.of(database);
             usage.write(&mut rows);
         }
 

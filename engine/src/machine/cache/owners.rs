@@ -87,6 +87,15 @@ impl Cache {
         if self.owned() == 0 { None } else { Some(self.owners[self.owners.find(key)?].near_cache) }
     }
 
+    /// The owned keys with this prefix, each with its owner.
+    pub(in crate::machine) fn owners_under(
+        &self,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (&[u8], SessionId)> {
+        let all = self.owners.iter().map(|(_, it)| (&*it.key, it.near_cache));
+        all.filter(move |(key, _)| key.starts_with(prefix))
+    }
+
     /// True if a write must wait because its key is owned or blocked. Only write-backs may change
     /// such an entry.
     #[inline]

@@ -435,6 +435,18 @@ impl Access {
         rates.admit(now, Class::of(command, facts), Charge::of(command, bytes), is_repeated)
     }
 
+    /// Charges a request to a tenant's rate quotas although one of them is exhausted.
+    #[cold]
+    pub fn admit_in_debt(
+        &mut self,
+        now: Time,
+        id: TenantId,
+        command: &Command<'_>,
+        bytes: u32,
+    ) -> Admitted {
+        self.tenants[id.0 as usize].rates.admit_in_debt(now, Charge::of(command, bytes))
+    }
+
     /// Charges a reply to a tenant's rate quotas, or refunds its request.
     #[inline]
     pub(super) fn on_reply(&mut self, now: Time, id: TenantId, reply: &Reply) {

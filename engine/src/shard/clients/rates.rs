@@ -278,6 +278,12 @@ impl Rates {
         })
     }
 
+    /// Charges a request that may not be refused. The principal's later requests wait for the debt.
+    pub(super) fn admit_in_debt(&mut self, now: Time, charge: Charge) -> Admitted {
+        self.quota.take(now, charge);
+        Admitted::with(self.reply_flags())
+    }
+
     /// The flag that has a reply's size charged, if bytes are limited.
     #[inline]
     fn reply_flags(&self) -> CallerFlags {

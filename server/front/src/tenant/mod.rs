@@ -96,8 +96,8 @@ pub(crate) trait Recipients {
 pub(crate) enum Kind {
     /// Parts that only read.
     Read,
-    /// Writes that will probably have no effect, and are sent as reads. They have their own batches,
-    /// because the shard stops at one that has.
+    /// Writes that will probably have no effect, and are sent as reads. They have their own
+    /// batches, because the shard stops at one that has.
     Trial,
     /// Parts that write, and reads that must follow them.
     Write,

@@ -3,7 +3,7 @@
 use super::batch::{Batch, Flight};
 use super::{Ask, Kind, Recipients, Tenant};
 use crate::driver::Ticket;
-use client_core::core::{self, Finished, LinkId, Moment, Outcome};
+use client_core::core::{self, Finished, LinkId, Moment, Obstacle, Outcome};
 use resp::{Reply, errors};
 use std::time::Duration;
 use wire::cache::steps::results::{Row, Status};
@@ -238,10 +238,24 @@ fn rows_of<'f>(outcome: Outcome<'f>, body: &'f [u8]) -> Result<Rows<'f>, Failure
             Err(Failure::Refused(errors::of_code(code, &said.to_string())))
         }
         Outcome::Failed(core::Failure::Deadline { last, .. }) => {
-            let text = format!("the command timed out, and was not applied: {last}");
+            let text = format!("the command timed out, and was not applied: {}", cause(&last));
             Err(Failure::Refused(errors::of_code(Code::DeadlineExceeded, &text)))
         }
         Outcome::Failed(_) => Err(Failure::Refused(errors::OVERDUE)),
+    }
+}
+
+/// Words the reason for a timeout. The client library's advice is of no use to a Redis client.
+#[cold]
+fn cause(last: &Obstacle) -> String {
+    match last {
+        Obstacle::Unsent | Obstacle::Nothing => "its shard's leader did not answer".into(),
+        Obstacle::Refused(refused) if refused.1.text.is_empty() => {
+            let is_busy = refused.1.code == Code::Busy.number();
+            if is_busy { "its keys or its shard were busy" } else { "its shard had no leader" }
+                .into()
+        }
+        other => other.to_string(),
     }
 }
 

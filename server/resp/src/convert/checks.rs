@@ -11,10 +11,12 @@ use wire::text::Readable;
 impl<S: Shards> Conversion<'_, S> {
     /// Returns the reason why the databases cannot get the wanted layout, if there is one.
     pub(super) async fn objection(&self) -> Result<Option<String>, Fault> {
-        let (mut objection, mut growth) =
-            (changed_permission(self.policy, self.wanted), [0; DATABASES as usize]);
+        let mut objection = None;
+        let mut growth = [0; DATABASES as usize];
+        let mut has_keys = false;
         self.list(async |rows| {
             for (database, row) in rows {
+                has_keys = true;
                 objection = objection.take().or_else(|| unmovable(database, &row, self.wanted));
                 let length = row.key.len() + row.value_bytes as usize;
                 let added = self
@@ -28,6 +30,8 @@ impl<S: Shards> Conversion<'_, S> {
             Ok(())
         })
         .await?;
+        let objection = changed_permission(self.policy, self.wanted, has_keys).or(objection);
+
         let usage = self.shards.usage(self.layout.count(), u16::MAX).await?;
         let databases = Vec::from_iter((0..DATABASES).map(|number| Database {
             number,
@@ -138,12 +142,18 @@ fn unmovable(database: u8, row: &Row<'_>, to: KeyLayout) -> Option<String> {
 }
 
 /// Objects if a principal would gain or lose access to some Redis keys, because permissions apply
-/// to stored names.
-fn changed_permission(policy: &Policy, to: KeyLayout) -> Option<String> {
+/// to stored names. Unless a database `has_keys`, a permission may name the single layout in
+/// advance, as those of a new cluster do.
+fn changed_permission(policy: &Policy, to: KeyLayout, has_keys: bool) -> Option<String> {
     policy.principals.iter().find_map(|principal| {
         let rights = policy.rights(principal.id);
         policy.grants(principal).find_map(|(role, permission)| {
             let database = redis::database_of(&permission.prefix)?;
+            let is_in_advance = to == KeyLayout::Single && permission.prefix.starts_with(to.prefix(database));
+            if is_in_advance && !has_keys {
+                return None;
+            }
+
             let starts = KeyLayout::ALL.into_iter().filter_map(|it| permission.prefix.strip_prefix(it.prefix(database)));
             let starts = starts.chain([&b""[..]]).filter(|it| !it.starts_with(tag_of(database)));
             starts.flat_map(|start| [Verb::CacheRead, Verb::CacheWrite].map(|verb| (start, verb))).find_map(|(start, verb)| {
@@ -171,15 +181,20 @@ mod tests {
 
     #[test]
     fn permissions_must_cover_the_same_redis_keys_in_both_layouts() {
-        let objection = |prefixes: &[&str], to| {
+        let objection_with = |prefixes: &[&str], to, has_keys| {
             let mut policy = Policy::default();
             policy.set_role(
                 "shop",
                 prefixes.iter().map(|it| Permission::new(Verb::CacheRead, it)).collect(),
             );
             policy.add_principal("shop").unwrap().roles = vec!["shop".into()];
-            changed_permission(&policy, to).unwrap_or_default()
+            changed_permission(&policy, to, has_keys).unwrap_or_default()
         };
+        let objection = |prefixes: &[&str], to| objection_with(prefixes, to, true);
+        assert_eq!(objection_with(&["redis1/{db1}pages/"], KeyLayout::Single, false), "");
+        assert_ne!(objection_with(&["redis1/pages/"], KeyLayout::Single, false), "");
+        assert_ne!(objection(&["redis1/{db1}pages/"], KeyLayout::Single), "");
+
         for to in KeyLayout::ALL {
             for same in [
                 &["redis0/"][..],

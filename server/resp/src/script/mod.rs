@@ -312,7 +312,7 @@ impl Runner<'_, '_> {
             Halt::Unavailable(Refusal::WroteTooMuch) => Stop::Failed(errors::STAGED_TOO_LARGE),
             Halt::Unavailable(Refusal::Cancelled) => Stop::Cancelled,
             // Only a raw client can send such steps with a script.
-            Halt::Unsure | Halt::Stale | Halt::Script => Stop::Failed(errors::SYNTAX),
+            Halt::Unsure | Halt::Stale | Halt::Unsupported => Stop::Failed(errors::SYNTAX),
         }
     }
 }

@@ -8,21 +8,17 @@ use super::lists::Translator;
 use super::{Groups, JobRunner, Setback, Staging, Support, write_row};
 use crate::plan::decoded;
 use crate::shards::{apply_each, outcomes};
-use crate::{Fault, Reply, Shards, errors};
+use crate::{Fault, Shards, errors};
 use bytes::Bytes;
 use futures_lite::future::or;
 use std::time::Duration;
 use wire::cache::ops::{Op, When};
-use wire::cache::read_rows;
 use wire::cache::redis::Epoch;
-use wire::layout::Layout;
-use wire::limits::{CACHE_ROWS_MAX, HOLD_IDLE_MS};
-use wire::message::{CacheHold, CacheList, CacheRequest, HoldStep};
+use wire::limits::HOLD_IDLE_MS;
+use wire::message::{CacheHold, CacheRequest, HoldStep};
 use wire::{Call, Code};
 
 const RENEW_EVERY: Duration = Duration::from_millis(HOLD_IDLE_MS as u64 / 4);
-/// The number of pages of keys that a flush lists before it stages their deletion.
-const PAGES_STAGED_TOGETHER: usize = 64;
 
 /// A hold, and the client that has it.
 struct Hold<'a, S> {
@@ -31,30 +27,6 @@ struct Hold<'a, S> {
     /// One of the keys that it covers.
     name: &'a [u8],
     id: u64,
-}
-
-/// Deletes all keys of a database in the single layout at one moment. Returns false, and has no
-/// effect, if their names exceed what a hold can stage.
-///
-/// # Errors
-/// The reply if a request has failed.
-pub async fn flush(
-    shards: &impl Shards,
-    layout: Layout,
-    epoch: Epoch,
-    database: u8,
-) -> Result<bool, Reply> {
-    let prefix = epoch.layout().prefix(database);
-    let flushed = async {
-        let hold = Hold::begin(shards, epoch, prefix).await?;
-        hold.commit_after(hold.stage_deletions(layout.shard(prefix))).await
-    };
-
-    match flushed.await {
-        Ok(()) => Ok(true),
-        Err(Setback::Failed(error)) => Err(error),
-        Err(_) => Ok(false),
-    }
 }
 
 impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
@@ -128,34 +100,6 @@ impl<'a, S: Shards> Hold<'a, S> {
     ) -> Result<bool, Setback> {
         let staged = apply_each(writes, |_, list| self.step(HoldStep::Stage, list)).await;
         Ok(!staged.map_err(unapplied)?.is_empty())
-    }
-
-    /// Stages the deletion of each key of a shard that begins with the hold's name.
-    async fn stage_deletions(&self, shard: u32) -> Result<((), bool), Setback> {
-        let mut pages = Vec::new();
-        let mut has_writes = false;
-        let mut cursor = 0;
-        loop {
-            let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: self.name };
-            let listed = self.shards.request(Some(shard), CacheRequest::CacheList(list)).await;
-            let (next, page) = listed.map_err(unapplied)?;
-            pages.push(page);
-            cursor = next;
-
-            if cursor == 0 || pages.len() == PAGES_STAGED_TOGETHER {
-                has_writes |= self.stage_listed(&std::mem::take(&mut pages)).await?;
-            }
-            if cursor == 0 {
-                return Ok(((), has_writes));
-            }
-        }
-    }
-
-    /// Stages the deletion of the keys in pages of a listing. Returns false if there are none.
-    async fn stage_listed(&self, pages: &[Bytes]) -> Result<bool, Setback> {
-        let rows: Result<Vec<_>, _> = pages.iter().map(|page| read_rows(page)).collect();
-        let rows = rows.map_err(|_| unapplied(Fault::unreadable()))?;
-        self.stage(rows.iter().flatten().map(|row| (row.key, Op::Delete))).await
     }
 
     fn step(

@@ -13,8 +13,6 @@
 mod hold;
 mod lists;
 
-pub use hold::flush;
-
 use crate::plan::decoded;
 use crate::shards::fetch_each;
 use crate::{Fault, GROUP_BYTES_MAX, Reply, Shards, errors};

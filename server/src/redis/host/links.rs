@@ -9,6 +9,7 @@ use crate::http::{Stream, spawn, within};
 use crate::redis::Port;
 use crate::telemetry::status::Facts;
 use engine::ids::{ConnId, SessionId};
+use engine::time::Time;
 use front::Tenant;
 use front::core::{ConnectionError, Event, LinkId, Moment, NodeError};
 use node::data_plane::FrontIo;
@@ -23,6 +24,9 @@ use wire::message::{DetailedError, Error, Hello, Welcome};
 use wire::{Header, WireError};
 
 const DIAL_WITHIN: Duration = Duration::from_secs(2);
+/// The time in which a node must answer the hello. The kernel accepts connections even for a
+/// process that has stalled.
+const WELCOME_WITHIN: Duration = Duration::from_secs(1);
 
 /// A tenant's connections.
 #[derive(Default)]
@@ -35,6 +39,8 @@ struct Link {
     conn: Option<ConnId>,
     is_local: bool,
     is_welcomed: bool,
+    /// The time by which the welcome is due, once the hello has been sent on a socket.
+    welcome_by: Time,
     /// True once the client has no use for it any more.
     is_over: bool,
     /// The start of a frame whose rest has not arrived.
@@ -225,6 +231,7 @@ impl Host {
             conn,
             is_local: conn.is_some(),
             is_welcomed: false,
+            welcome_by: Time::MAX,
             is_over: false,
             partial: Vec::new(),
         });
@@ -265,7 +272,9 @@ impl Host {
                 return fail(tenant, Moment(io.now.0), link, why);
             }
         };
+        let welcome_by = io.now + WELCOME_WITHIN;
         tenant.links.0[link].conn = Some(conn);
+        tenant.links.0[link].welcome_by = welcome_by;
 
         let credentials = dial.credential.as_deref().unwrap_or_default().as_bytes();
         let hello = Hello { credentials, ..tenant.core.hello(dial.engine, &name) };
@@ -273,6 +282,26 @@ impl Host {
         wire::frame(&mut frame, &Header::new(Hello::KIND, 1), |body| hello.encode(body));
         io.send(conn, &mut frame);
         self.set_use(conn, Use::Link(at, dial.link));
+        self.check_at = self.check_at.min(welcome_by);
+    }
+
+    /// Gives up the connections whose welcome is overdue, so that their clients look for another
+    /// leader. Returns the time at which the next one is due.
+    pub(super) fn check_welcomes(&mut self, now: Time) -> Time {
+        let mut next = Time::MAX;
+        for at in 0..self.front.tenant_slots() {
+            let Some(tenant) = self.front.tenant(at) else { continue };
+            for link in 0..tenant.links.0.len() {
+                match tenant.links.0[link] {
+                    Link { is_welcomed: true, .. } => {}
+                    Link { welcome_by, .. } if now < welcome_by => next = next.min(welcome_by),
+                    _ => {
+                        fail(tenant, Moment(now.0), link, ConnectionError::NoAnswer(WELCOME_WITHIN))
+                    }
+                }
+            }
+        }
+        next
     }
 }
 

@@ -178,7 +178,7 @@ impl Host {
     #[cold]
     fn check(&mut self, io: &mut FrontIo<'_>) {
         let now = io.now;
-        self.check_at = now + CHECK_EVERY;
+        self.check_at = self.check_welcomes(now).min(now + CHECK_EVERY);
 
         for id in self.front.ids() {
             let connection = self.front.connection(id).expect("it was just listed");

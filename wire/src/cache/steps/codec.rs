@@ -1,8 +1,7 @@
 //! The encoding of steps.
 
-use super::HEADER_KEY_BYTES_MIN;
 use super::results::Status;
-use super::{Action, Key, NEVER, Script, Seen, Step};
+use super::{Action, HEADER_KEY_BYTES_MIN, Key, NEVER, Script, Seen, Step};
 use crate::bytes::{Put, Reader};
 use crate::cache::ops::{Ttl, TtlWhen, When};
 use crate::cache::put_key;
@@ -40,6 +39,7 @@ mod kind {
     pub const STORE_DEADLINE: u8 = 24;
     pub const REMOVE: u8 = 25;
     pub const ANSWER: u8 = 26;
+    pub const FLUSH: u8 = 27;
 }
 
 /// The offset of `flags` in an encoded step, and its bits.
@@ -150,6 +150,7 @@ fn kind_of(action: &Action<'_>) -> u8 {
         Action::Store(Some(_), _) => kind::STORE,
         Action::Store(None, _) => kind::STORE_DEADLINE,
         Action::Remove => kind::REMOVE,
+        Action::Flush => kind::FLUSH,
         Action::Answer(..) => kind::ANSWER,
     }
 }
@@ -158,7 +159,7 @@ fn kind_of(action: &Action<'_>) -> u8 {
 fn put_fields(out: &mut Vec<u8>, action: &Action<'_>) {
     use Action::*;
     match *action {
-        Get | Length | Ttl | Mark | IsAbsent | Delete | Persist | Declare | Remove => {}
+        Get | Length | Ttl | Mark | IsAbsent | Delete | Persist | Flush | Declare | Remove => {}
         Equals(value) | Differs(value) | AddFloat(value) | Append(value) => put_value(out, value),
         Add(by) => out.put_u64(by.cast_unsigned()),
         Expect(Seen::Absent) => out.put_u64(0),
@@ -238,17 +239,16 @@ fn read_step<'a>(from: &mut Reader<'a>) -> Result<Step<'a>, WireError> {
     })
 }
 
-/// Reads a key's header, which may be empty. A step reveals whether an entry begins with its header,
-/// so one of any form would let a writer guess a value byte by byte.
+/// Reads a key's header, which may be empty. A step reveals whether an entry begins with its
+/// header, so one of any form would let a writer guess a value byte by byte.
 fn read_header<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
     let header = read_key(from)?;
-    let is_valid = match header.split_first_chunk() {
-        Some((length, key)) => {
-            usize::from(u16::from_le_bytes(*length)) == key.len()
-                && key.len() >= HEADER_KEY_BYTES_MIN
-        }
-        None => header.is_empty(),
-    };
+    if header.is_empty() {
+        return Ok(header);
+    }
+
+    let mut fields = Reader::new(header);
+    let is_valid = read_key(&mut fields)?.len() >= HEADER_KEY_BYTES_MIN && fields.is_empty();
     if is_valid { Ok(header) } else { Err(WireError::Malformed) }
 }
 
@@ -300,6 +300,7 @@ fn read_action<'a>(kind: u8, from: &mut Reader<'a>) -> Result<Action<'a>, WireEr
             Action::Store(value, deadline)
         }
         kind::REMOVE => Action::Remove,
+        kind::FLUSH => Action::Flush,
         kind::ANSWER => Action::Answer(Status::read(from)?, read_value(from)?),
         _ => return Err(WireError::Malformed),
     })
@@ -364,7 +365,7 @@ mod tests {
     /// The header of a key with 257 bytes.
     const LONG: Key<'static> = Key { name: b"redis0/long", header: &[1; 259] };
 
-    fn actions() -> [Action<'static>; 27] {
+    fn actions() -> [Action<'static>; 28] {
         use Action::*;
         let script = super::Script {
             digest: &[b'a'; 40],
@@ -401,6 +402,7 @@ mod tests {
             Store(Some(b"value"), 5),
             Store(None, NEVER),
             Remove,
+            Flush,
             Answer(Status::Failed, b"ERR"),
         ]
     }
@@ -415,7 +417,7 @@ mod tests {
             ] {
                 let mut encoded = Vec::new();
                 step.write(&mut encoded);
-                assert_eq!(each(&encoded).next(), Some(Err(WireError::Malformed)));
+                assert!(matches!(each(&encoded).next(), Some(Err(_))));
             }
         }
     }

@@ -95,6 +95,10 @@ pub enum Action<'a> {
     /// if it did, and otherwise 0.
     Rename(Key<'a>, When),
 
+    /// Deletes all keys of a Redis database in the single layout. The step's key is the database's
+    /// prefix, and it must be the only step of its request. No result.
+    Flush,
+
     /// Ends the group with [`Status::Changed`] if the key was written after `mark`. No result.
     Watch {
         /// The result of an earlier [`Action::Mark`].
@@ -198,7 +202,7 @@ impl Action<'_> {
         use Action::*;
         match self {
             Put(..) | Delete | Add(_) | AddFloat(_) | Append(_) | Overwrite(..) | Expire(..)
-            | Persist | Rename(..) | Store(..) | Remove => true,
+            | Persist | Rename(..) | Flush | Store(..) | Remove => true,
             Get
             | Range(..)
             | Length
@@ -218,16 +222,26 @@ impl Action<'_> {
     /// True if the action can make an entry larger, or create one.
     #[inline]
     pub fn grows(&self) -> bool {
-        use Action::{Delete, Expire, Persist, Remove, Store};
-        self.writes() && !matches!(self, Delete | Expire(..) | Persist | Remove | Store(None, _))
+        use Action::{Delete, Expire, Flush, Persist, Remove, Store};
+        self.writes()
+            && !matches!(self, Delete | Expire(..) | Persist | Flush | Remove | Store(None, _))
     }
 
     /// True if the action has a result.
     #[inline]
     pub fn has_result(&self) -> bool {
-        use Action::{Answer, Declare, Expect, Remove, Store, Watch};
-        !matches!(self, Watch { .. } | Declare | Expect(_) | Store(..) | Remove | Answer(..))
+        use Action::{Answer, Declare, Expect, Flush, Remove, Store, Watch};
+        !matches!(
+            self,
+            Flush | Watch { .. } | Declare | Expect(_) | Store(..) | Remove | Answer(..)
+        )
     }
+}
+
+/// The prefix of the database that encoded steps flush, if they begin with [`Action::Flush`].
+pub fn flushed_prefix(encoded: &[u8]) -> Option<&[u8]> {
+    let first = each(encoded).next()?.ok()?;
+    (first.action == Action::Flush).then_some(first.key.name)
 }
 
 /// The encoding of an example step.

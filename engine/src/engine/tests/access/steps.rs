@@ -5,7 +5,7 @@ use crate::effects::ScriptOrder;
 use wire::cache::ops::{Ttl, When};
 use wire::cache::steps::results::{Row, Status};
 use wire::cache::steps::{Action, Key, Step};
-use wire::message::{CacheCommands, CacheQueries, CacheScripts, QueueRows};
+use wire::message::{CacheCommands, CacheHold, CacheQueries, CacheScripts, HoldStep, QueueRows};
 
 /// Encodes one group for each action.
 fn groups(key: &[u8], actions: &[Action<'_>]) -> Vec<u8> {
@@ -91,4 +91,27 @@ fn the_slow_scripts_of_a_reader_do_not_stall_a_writer() {
     assert_eq!(site.node.effects.scripts.iter().filter(is_run).count(), 4);
 
     site.ask(A, put(name)).token();
+}
+
+#[test]
+fn a_quota_delays_the_start_of_a_hold_but_none_of_its_steps() {
+    let mut site = Site::new();
+    site.change(|policy| {
+        policy.set_role("redis", vec![Permission::new(Verb::CacheWrite, "redis0/")]);
+        policy.named_mut("a").unwrap().roles.push("redis".into());
+    });
+    site.limit("a", Quota { requests_per_second: 2, ..Quota::default() });
+
+    let name = &b"redis0/key"[..];
+    let begin = CacheHold { call: CALL, epoch: 0, hold: 0, step: HoldStep::Begin, name, ops: b"" };
+    assert_eq!(site.ask(A, begin).code, None);
+    let hold = site.machine().mark();
+
+    let stage = CacheHold { hold, step: HoldStep::Stage, ..begin };
+    assert_eq!([stage; 5].map(|it| site.ask(A, it).code), [None; 5]);
+    assert_eq!(site.ask(A, CacheHold { hold: hold + 1, ..stage }).code, BUSY);
+    assert_eq!(site.ask(A, CacheHold { step: HoldStep::Commit, ..stage }).code, None);
+
+    site.node.pass(Duration::from_secs(2));
+    assert_eq!(site.ask(A, begin).code, BUSY, "the debt is not paid off yet");
 }

@@ -1,8 +1,9 @@
 //! The holds' rows in a snapshot. Each hold is followed by its lists, in order.
 //!
 //! ```text
-//! hold:  0 u8 | id u64 | session 16 | deadline u64 | latest deadline u64 | committed u8 | entries u64 | bytes u64 | name
+//! hold:  0 u8 | id u64 | session 16 | deadline u64 | latest deadline u64 | state u8 | entries u64 | bytes u64 | name
 //! list:  1 u8 | operations
+//! state: 0 = open, 1 = committed, 2 = a flush, from level 24 on
 //! ```
 
 use super::{Added, Head, Hold, Holds};
@@ -15,6 +16,8 @@ use wire::bytes::Put;
 
 const HOLD: u8 = 0;
 const LIST: u8 = 1;
+/// The state of a hold that is a flush.
+const FLUSH: u8 = 2;
 
 /// A snapshot row.
 pub(super) enum Row {
@@ -27,13 +30,14 @@ impl Row {
     fn put(&self, out: &mut Vec<u8>) {
         let row_start = begin_row(out);
         match self {
-            Row::Hold(Head { id, session, name, deadline, deadline_max, is_committed, growth }) => {
+            Row::Hold(head) => {
+                let Head { id, session, name, deadline, deadline_max, growth, .. } = head;
                 out.put_u8(HOLD);
                 out.put_u64(*id);
                 out.put(&session.0);
                 out.put_u64(deadline.0);
                 out.put_u64(deadline_max.0);
-                out.put_u8((*is_committed).into());
+                out.put_u8(if head.is_flush { FLUSH } else { head.is_committed.into() });
                 out.put_u64(growth.entries);
                 out.put_u64(growth.bytes);
                 put_bytes(out, name);
@@ -90,12 +94,18 @@ impl Holds {
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
         match from.u8()? {
             HOLD => {
+                let id = from.u64()?;
+                let session = from.session()?;
+                let deadline = from.time()?;
+                let deadline_max = from.time()?;
+                let state = from.u8()?;
                 let head = Head {
-                    id: from.u64()?,
-                    session: from.session()?,
-                    deadline: from.time()?,
-                    deadline_max: from.time()?,
-                    is_committed: from.u8()? > 0,
+                    id,
+                    session,
+                    deadline,
+                    deadline_max,
+                    is_committed: state > 0,
+                    is_flush: state == FLUSH,
                     growth: Added { entries: from.u64()?, bytes: from.u64()? },
                     name: from.bytes()?.into(),
                 };

@@ -2,7 +2,7 @@
 //!
 //! A hold covers the keys of one Redis database that share a hash tag, and only its owner can use
 //! them. The owner reads them in any number of requests, stages writes in bounded entries, and
-//! commits. Ticks then apply the writes, and end the hold.
+//! commits. Ticks then apply the writes, and end the hold. A [flush] is a hold without writes.
 //!
 //! # Invariants
 //!
@@ -14,6 +14,7 @@
 //!   new copy.
 
 mod codec;
+mod flush;
 
 use super::Cache;
 use super::budget::{Added, Growth};
@@ -59,6 +60,8 @@ struct Head {
     deadline: Elapsed,
     deadline_max: Elapsed,
     is_committed: bool,
+    /// True for a flush, which is always committed.
+    is_flush: bool,
     /// The entries and bytes that the staged writes add to the cache.
     growth: Added,
 }
@@ -86,8 +89,15 @@ impl Holds {
         self.all.iter().any(|it| it.head.covers(key))
     }
 
+    /// True if a hold keeps steps away from one of `keys`. A flush does not.
+    #[inline]
+    pub(super) fn keep_steps_from<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
+        let is_held = |key| self.all.iter().any(|it| !it.head.is_flush && it.head.covers(key));
+        !self.is_empty() && keys.any(is_held)
+    }
+
     /// True if hold `id` is not committed yet, and covers all of `keys`.
-    pub(super) fn admit(&self, id: u64, keys: &[&[u8]]) -> bool {
+    pub(in crate::machine) fn admit(&self, id: u64, keys: &[&[u8]]) -> bool {
         let head = self.all.iter().map(|it| &it.head).find(|it| it.id == id && !it.is_committed);
         head.is_some_and(|it| keys.iter().all(|key| it.covers(key)))
     }
@@ -194,6 +204,7 @@ impl Cache {
             deadline: now + millis(HOLD_IDLE_MS),
             deadline_max: now + millis(HOLD_TOTAL_MS),
             is_committed: false,
+            is_flush: false,
             growth: Added::default(),
         };
         self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
@@ -267,10 +278,13 @@ impl Cache {
             }
         }
 
+        self.advance_flush(registry);
+
         // A committed hold lasts until its writes are applied, and any other until it times out.
         let now = registry.clock();
         self.holds.all.retain(|hold| {
-            if hold.head.is_committed { !hold.lists.is_empty() } else { hold.head.deadline > now }
+            let has_work = hold.head.is_flush || !hold.lists.is_empty();
+            if hold.head.is_committed { has_work } else { hold.head.deadline > now }
         });
     }
 

@@ -79,6 +79,9 @@ impl Cache {
             Ok(steps) => steps,
             Err(code) => return Verdict::refused(code),
         };
+        if let [Step { action: Action::Flush, key, .. }] = steps[..] {
+            return self.flush(registry, SessionId(request.call.session), key.name);
+        }
         if steps.iter().flat_map(Step::names).any(|name| self.owner_of(name).is_some()) {
             return Verdict::NotYet;
         }
@@ -92,7 +95,8 @@ impl Cache {
         for steps in steps.chunk_by(|_, next| next.joins) {
             handles.clear();
             for (name, probe) in steps.iter().flat_map(Step::names).zip(&mut probes) {
-                handles.push((probe, self.live_entry(registry, &probe, name)));
+                let found = self.live_entry(registry, &probe, name);
+                handles.push((probe, self.remove_if_flushed(registry, found)));
             }
 
             let now = registry.expiry_clock();
@@ -127,7 +131,11 @@ impl Cache {
         at: Elapsed,
     ) -> View<'static> {
         let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
-            Ok(steps) if steps.iter().any(|it| matches!(it.action, Action::Rename(..))) => {
+            Ok(steps)
+                if steps
+                    .iter()
+                    .any(|it| matches!(it.action, Action::Rename(..) | Action::Flush)) =>
+            {
                 return View::Refused(Code::BadMessage);
             }
             Ok(steps) => steps,
@@ -166,7 +174,8 @@ impl Cache {
     pub(in crate::machine) fn copy_for_script(&self, name: &[u8], now: Elapsed) -> Copy {
         let probe = self.entries.probe(name);
         let found = self.entries.find_at(&probe, name);
-        let found = found.filter(|slot| self.entries[*slot].deadline > now);
+        let found =
+            found.filter(|slot| self.entries[*slot].deadline > now && !self.is_flushed(*slot));
         self.count_lookup(&probe, name, found);
 
         let Stored { version, deadline, value } = stored(&self.entries[found?]);
@@ -186,15 +195,23 @@ impl Cache {
         }
 
         let mut steps = Vec::with_capacity((encoded.len() / 24).min(STEPS_MAX) + 1);
+        let mut has_flush = false;
         for step in steps::each(encoded) {
             let step = step.map_err(|_| Code::BadMessage)?;
+            has_flush |= matches!(step.action, Action::Flush);
             if steps.len() == STEPS_MAX || matches!(step.action, Action::Script(_)) {
                 return Err(Code::BadMessage);
             }
             steps.push(step);
         }
+        if has_flush && steps.len() > 1 {
+            return Err(Code::BadMessage);
+        }
 
-        self.admit_keys(Some(epoch), steps.iter().flat_map(Step::names))?;
+        self.check_epoch(epoch)?;
+        if self.holds.keep_steps_from(steps.iter().flat_map(Step::names)) {
+            return Err(Code::Busy);
+        }
         if !has_every_key(range, steps.iter().flat_map(Step::names)) {
             return Err(Code::BatchApart);
         }
@@ -217,6 +234,7 @@ impl Cache {
 
         let Some(slot) = self.entries.find_at(probe, name) else { return Ok(None) };
         match self.entries[slot].deadline {
+            _ if self.is_flushed(slot) => Ok(None),
             deadline if deadline <= registry.expiry_clock() => Ok(None),
             deadline if deadline <= now => Err(View::Due),
             _ => Ok(Some(slot)),
@@ -275,7 +293,7 @@ impl Rows {
             // A group that is not the first may fit into the next request.
             Halt::Exceeded if self.start == 0 => Ended::With(Status::Declined),
             Halt::Exceeded | Halt::Stale => Ended::Postponed,
-            Halt::Script => unreachable!("no admitted step is a script"),
+            Halt::Unsupported => unreachable!("no such step is admitted"),
         })
     }
 
@@ -338,8 +356,10 @@ impl Entries for Reader<'_> {
     }
 
     fn has_stayed_absent(&mut self, name: &[u8], mark: u64) -> bool {
+        // A flush has removed keys that are not recorded yet.
         let removals = &self.cache.removals;
-        let is_recorded = removals.is_started() && !removals.may_have_removed(name, mark);
+        let is_complete = removals.is_started() && !self.cache.holds.cover(name);
+        let is_recorded = is_complete && !removals.may_have_removed(name, mark);
         is_recorded || mark == self.registry.issued()
     }
 

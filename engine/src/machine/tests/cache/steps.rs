@@ -1,6 +1,8 @@
 //! Tests of groups of steps in the log: their bounds, their order, and their retries.
 
+use super::eviction::lead;
 use super::ops::{restart, shard_of};
+use crate::limits::FLUSHED_PER_ENTRY_MAX;
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, Outcome};
 use wire::Call;
@@ -20,13 +22,23 @@ fn run(
     after: u64,
     groups: &[&[Action<'_>]],
 ) -> Vec<(Status, Vec<u8>)> {
+    run_on(kit, KEY, sequence, after, groups)
+}
+
+fn run_on(
+    kit: &mut Kit,
+    key: &[u8],
+    sequence: u64,
+    after: u64,
+    groups: &[&[Action<'_>]],
+) -> Vec<(Status, Vec<u8>)> {
     let mut steps = Vec::new();
     for (at, action) in groups.iter().flat_map(|group| group.iter().enumerate()) {
-        Step { joins: at > 0, ..Step::joined(Key::named(KEY), *action) }.write(&mut steps);
+        Step { joins: at > 0, ..Step::joined(Key::named(key), *action) }.write(&mut steps);
     }
 
     let call = Call { session: id(1).0, sequence, answered_below: 1 };
-    let request = CacheCommands { call, epoch: 0, after, round: 0, name: KEY, steps: &steps };
+    let request = CacheCommands { call, epoch: 0, after, round: 0, name: key, steps: &steps };
     let (kind, body) = body(CacheCommands::KIND, |out| request.encode(out));
     let Applied::Done(Outcome::Results(results)) = kit.apply(kind, &body) else {
         panic!("the call has no results")
@@ -84,4 +96,36 @@ fn a_changed_watch_fails_only_its_own_group() {
     let rows = run(&mut kit, 2, 0, &groups);
     assert_eq!(statuses(&rows), [Status::Done, Status::Changed, Status::Done]);
     assert_eq!(value(&kit), b"111");
+}
+
+#[test]
+fn a_flush_takes_effect_at_once_and_is_finished_by_ticks_even_after_a_restart() {
+    const KEYS: usize = 2 * FLUSHED_PER_ENTRY_MAX + 100;
+    let key = |number: usize| format!("redis0/{{db0}}{number}").into_bytes();
+    let mut kit = shard_of(1, 16 << 20);
+    run_on(&mut kit, b"redis0/native", 1, 0, &[&[SET]]);
+    lead(&mut kit);
+
+    let mut steps = Vec::new();
+    for number in 0..KEYS {
+        Step { joins: number > 0, ..Step::joined(Key::named(&key(number)), SET) }.write(&mut steps);
+    }
+    let call = Call { session: id(1).0, sequence: 2, answered_below: 1 };
+    let request = CacheCommands { call, epoch: 0, after: 0, round: 0, name: KEY, steps: &steps };
+    let (kind, body) = body(CacheCommands::KIND, |out| request.encode(out));
+    kit.apply(kind, &body);
+
+    let rows = run_on(&mut kit, b"redis0/{db0}", 3, 0, &[&[Action::Flush]]);
+    assert_eq!(statuses(&rows), [Status::Done]);
+    restart(&mut kit);
+
+    // The last key is not removed yet. Adding to its old value would fail.
+    let last = key(KEYS - 1);
+    run_on(&mut kit, &last, 4, 0, &[&[Action::Add(7)]]);
+    assert_eq!(kit.get(&last), None, "other requests wait");
+
+    (0..2).for_each(|_| kit.tick(1));
+    assert_eq!(kit.get(&last).unwrap().1, b"7");
+    assert!((0..KEYS - 1).all(|number| kit.get(&key(number)).is_none()));
+    assert_eq!(kit.get(b"redis0/native").unwrap().1, b"set");
 }

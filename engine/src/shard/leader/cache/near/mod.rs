@@ -118,7 +118,7 @@ pub struct Directory {
     last_write_by_slot: Vec<Index>,
     /// No key may be cached until the log is applied up to this index, because entries up to it may
     /// affect keys that `last_write_by_slot` does not record. Set when the first near cache
-    /// registers, and by `cut_all_off`.
+    /// registers, by a flush, and by `cut_all_off`.
     untracked_up_to: Index,
     /// The time until which near caches may serve entries that earlier leaders granted. `None` if
     /// there are no such entries.
@@ -366,6 +366,13 @@ impl Directory {
         if let Some(key) = victim {
             self.revoke(now, &key);
         }
+    }
+
+    /// Like `invalidate`, for all keys with a prefix.
+    fn invalidate_under(&mut self, now: Time, prefix: &[u8]) -> Option<Awaited> {
+        let later = self.keys.range(CacheKey::from(prefix)..).map(|(key, _)| key);
+        let keys = Vec::from_iter(later.take_while(|key| key.starts_with(prefix)).cloned());
+        keys.iter().fold(None, |awaited, key| self.invalidate(now, key).or(awaited))
     }
 
     /// Asks the near cache that owns a key to release the key. If this recall is lost, it is

@@ -166,6 +166,9 @@ impl NearCaches {
             }
             awaited = self.directory.invalidate(step.now, key).or(awaited);
         }
+        if let Some(prefix) = flushed_prefix(command) {
+            awaited = self.directory.invalidate_under(step.now, prefix).or(awaited);
+        }
 
         let Some(awaited) = awaited else { return false };
         cx.hold_back(step, awaited, proposal);
@@ -205,6 +208,12 @@ impl NearCaches {
                 self.directory.recall(owner, key);
                 is_owned = true;
             }
+        }
+        for (key, owner) in
+            flushed_prefix(command).into_iter().flat_map(|it| machine.owners_under(it))
+        {
+            self.directory.recall(owner, key);
+            is_owned = true;
         }
         is_owned
     }
@@ -249,6 +258,9 @@ impl NearCaches {
         for key in command.keys_written() {
             self.directory.note_written(key, index);
             self.write_hot.on_written(key);
+        }
+        if flushed_prefix(command).is_some() {
+            self.directory.untracked_up_to = index;
         }
 
         if let Op::Cache(CacheOp::Configure(change)) = &command.op
@@ -720,6 +732,12 @@ fn answer_follow(
 ) {
     let reply = CacheNews { tenure: replica.raft.term().0, lease_ms, last, keys };
     step.responder().reply(caller, CacheNews::KIND, |b| reply.encode(b));
+}
+
+/// The prefix of the Redis database that a command flushes, if it does.
+fn flushed_prefix<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
+    let Op::Cache(CacheOp::Commands(request)) = &command.op else { return None };
+    wire::cache::steps::flushed_prefix(request.steps)
 }
 
 /// True if a read would report a key as missing while a near cache may still serve its value, as
