@@ -9,6 +9,8 @@
 //! | It is asked to retry in the loop iteration in which it arrives | Free | Free |
 //! | It is asked to retry later | Refunded | Charged |
 //! | It may repeat an applied call | Free | Charged |
+//! | The shard stops before some of its steps | Refunded | Charged |
+//! | It continues a hold | Free | Charged, even into debt |
 //!
 //! The lower bound is charged for every attempt while the allowance for retries may be used up.
 
@@ -16,10 +18,11 @@ use crate::workload::lists::operations;
 use engine::limits::{QUOTA_RESERVE_BYTES, QUOTA_RESERVE_FACTOR, QUOTA_RESERVE_REQUESTS};
 use engine::time::Time;
 use wire::auth::Quota;
+use wire::cache::steps::results::{Row, Status};
 use wire::cache::steps::{self, Action, Step};
 use wire::message::{
     CacheAnnounce, CacheApply, CacheExecute, CacheFetch, CacheFetchIn, CacheFollow, CacheHold,
-    CacheRequest, CacheWriteBack, LockCancelAs, LockHandOver, LockWatch, OwnerRenew,
+    CacheRequest, CacheWriteBack, LockCancelAs, LockHandOver, LockWatch, OwnerRenew, QueueRows,
 };
 use wire::request::{Facts, Family};
 use wire::{Code, HEADER_BYTES, Request};
@@ -48,12 +51,32 @@ pub(super) struct Cost {
     requests: f64,
     /// The size of the request's frame.
     bytes: f64,
+    /// True if the request names a hold, so that no quota may refuse it.
+    pub(super) continues_hold: bool,
 }
 
 impl Cost {
     pub(super) fn of(request: &Request<'_>, body_bytes: usize) -> Cost {
-        Cost { requests: weight_of(request).into(), bytes: (HEADER_BYTES + body_bytes) as f64 }
+        let continues_hold = matches!(
+            request,
+            Request::Cache(
+                CacheRequest::CacheHold(CacheHold { hold: 1.., .. })
+                    | CacheRequest::CacheFetchIn(CacheFetchIn { hold: 1.., .. })
+            )
+        );
+        let bytes = (HEADER_BYTES + body_bytes) as f64;
+        Cost { requests: weight_of(request).into(), bytes, continues_hold }
     }
+}
+
+/// True if a request has groups of steps that the body of its reply leaves to the next request.
+pub(super) fn is_cut_short(request: &Request<'_>, reply: &[u8]) -> bool {
+    let Some(steps) = super::rules::steps_of(request) else { return false };
+    let Ok(reply) = QueueRows::decode(reply) else { return false };
+
+    let groups = steps::each(steps).flatten().filter(|step| !step.joins);
+    let rows = Row::each(reply.rows).flatten().filter(|row| row.status == Status::Done);
+    rows.count() < groups.count()
 }
 
 /// Returns true if this kind of request is charged to a separate reserve instead of the principal's
@@ -236,7 +259,8 @@ impl Rates {
         // Limit how far `requests.least` goes negative. The engine refuses requests once its token
         // bucket is empty, so the real level is never more than one request's cost below zero.
         let least = self.requests.least;
-        self.requests.least = (least - cost.requests).max(least.min(-cost.requests));
+        let lowest = if cost.continues_hold { f64::MIN } else { least.min(-cost.requests) };
+        self.requests.least = (least - cost.requests).max(lowest);
         self.bytes.least -= cost.bytes;
     }
 
@@ -270,7 +294,7 @@ impl Rates {
 mod tests {
     use super::*;
 
-    const ONE: Cost = Cost { requests: 1.0, bytes: 100.0 };
+    const ONE: Cost = Cost { requests: 1.0, bytes: 100.0, continues_hold: false };
 
     #[test]
     fn a_late_reply_is_not_paid_for_by_the_time_before_it() {

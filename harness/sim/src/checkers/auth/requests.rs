@@ -1,6 +1,6 @@
 //! Checks each reply against the caller's permissions, sessions and quotas.
 
-use super::quotas::{Cost, RETRIED, Rates, is_reserved};
+use super::quotas::{Cost, RETRIED, Rates, is_cut_short, is_reserved};
 use super::registry::Arrival;
 use super::rules::{Subject, contains, names_shown};
 use super::{AuthChecker, Observed, Scope};
@@ -267,7 +267,7 @@ impl Scope<'_> {
             self.highest_calls.get(&series).is_some_and(|highest| sequence <= *highest)
                 || self.engine.attempts.iter().any(|it| it.call == call)
         });
-        let may_exceed_quota = may_repeat || is_reserved(request.facts());
+        let may_exceed_quota = may_repeat || cost.continues_hold || is_reserved(request.facts());
 
         let conn = asked.conn;
         let outcome = Outcome::Unanswered;
@@ -353,6 +353,11 @@ impl Scope<'_> {
         self.end_attempt(&asked, refusal);
 
         let request = asked.request();
+        if refusal.is_none() && is_cut_short(&request, frame.body) {
+            let rates = self.engine.rates.get_mut(&asked.principal).expect("it has arrived");
+            rates.on_possible_refund(asked.cost());
+        }
+
         let checked = match refusal {
             Some(Refusal { is_quota: true, .. }) => {
                 self.engine.over_quota.push(asked);
