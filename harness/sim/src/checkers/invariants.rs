@@ -21,6 +21,7 @@ use super::outbox::{OutboxChecker, Outgoing};
 use super::runs;
 use super::shadows::check_round_trip;
 use super::splits::Splits;
+use super::uncommitted::{Uncommitted, entry_at};
 use super::{Checker, Observation};
 use crate::Features;
 use crate::clock::Clock;
@@ -92,6 +93,7 @@ pub(crate) struct Invariants {
     votes: BTreeMap<(u32, u64, [u8; 16]), u32>,
     /// The checksum of each committed entry, by group and index.
     committed: Vec<Vec<Option<u32>>>,
+    uncommitted: Uncommitted,
     /// The state machine's clock, by group and applied index. All replicas must agree on it.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
     /// A hash of the state machine's snapshot, by group and applied index. All replicas of a group
@@ -146,6 +148,7 @@ impl Invariants {
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
             committed: vec![Vec::new(); groups],
+            uncommitted: Uncommitted::default(),
             clocks: BTreeMap::new(),
             states: BTreeMap::new(),
             configurations: BTreeMap::new(),
@@ -313,6 +316,9 @@ impl Invariants {
                 self.on_commit(at, shard, before, now)?;
                 self.on_entries(node, at, shard, time)?;
                 triggers.committed |= now.leads;
+            }
+            if now.leads {
+                self.uncommitted.on_leaders_turn(shard);
             }
             self.on_members(shard);
             if self.layout.target > self.layout.shards {
@@ -584,11 +590,10 @@ impl Invariants {
         let Some(number) = at.shard().filter(|it| *it < self.splits.layout.count()) else {
             return Ok(());
         };
-        let log = shard.raft().log();
-        let applied = self.models[number as usize].index;
-        for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
-            let entry =
-                log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
+        let first = self.models[number as usize].index.next();
+        let copies = self.uncommitted.take_if_dropped(shard, first);
+        for next in (first.0..=shard.raft().commit().0).map(Index) {
+            let entry = entry_at(shard, copies.as_ref(), next)?;
             let checked = runs::each_entry(&entry, |entry| {
                 event_log::entry(time, at, entry);
                 self.on_entry(time, node, number, entry)
@@ -601,10 +606,10 @@ impl Invariants {
 
     /// Passes the meta shard's newly committed entries to the features' checkers.
     fn on_meta_entries(&mut self, shard: &Shard) -> Result<(), String> {
-        for next in (self.meta_index.next().0..=shard.raft().commit().0).map(Index) {
-            let entry = shard.raft().log().entry(next);
-            let entry =
-                entry.ok_or_else(|| format!("the meta shard's entry {next} is not to be seen"))?;
+        let first = self.meta_index.next();
+        let copies = self.uncommitted.take_if_dropped(shard, first);
+        for next in (first.0..=shard.raft().commit().0).map(Index) {
+            let entry = entry_at(shard, copies.as_ref(), next)?;
             self.each_checker(|checker| checker.on_meta_entry(&entry))?;
             self.meta_index = next;
         }

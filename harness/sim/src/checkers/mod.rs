@@ -25,6 +25,7 @@ pub(crate) mod specs;
 pub(crate) mod splits;
 pub(crate) mod staging;
 pub(crate) mod timings;
+mod uncommitted;
 
 use crate::layout::EngineId;
 use crate::model::Model;

@@ -270,7 +270,8 @@ impl World {
     /// 2. Node 3 is cut off. Node 1 answers node 2, but nothing commits until node 1 has caught up.
     ///
     /// Nor does a follower whose WAL is full, because it accepts no entries until a snapshot frees
-    /// space.
+    /// space. Nor does a sick one that the leader has left behind. If the other follower lags, the
+    /// leader turns to the sick one again only when that lag has lasted for seconds.
     pub(super) fn is_available(&self, group: GroupId) -> bool {
         let Some(members) = self.invariants.members(group) else { return false };
         let runs = |id: u32| {
@@ -285,7 +286,8 @@ impl World {
             let leads = shard.raft().confirmed_at().is_some() && serves(shard) && !is_paused;
             let newest = Some(shard.raft().term()) == newest;
             let has_all = |other: u32| {
-                let mut progress = shard.raft().progress().iter();
+                let progress = shard.raft().progress().iter();
+                let mut progress = progress.filter(|it| it.left_behind.is_none());
                 progress.any(|it| it.node.0 == other + 1 && it.matched >= shard.raft().commit())
             };
             let takes = |id: u32, what: fn(&Engine) -> bool| {
