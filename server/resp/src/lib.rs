@@ -10,13 +10,15 @@
 //! | [`script`] | runs steps with scripts on a copy of their keys, and returns their effects |
 //! | [`shortcut`] | replaces the scripts of locks and rate limiters with steps |
 //! | [`staged`] | runs what exceeds one log entry, and everything below feature level 24 |
+//! | [`databases`] | counts or deletes all keys of a database |
 //! | [`convert`] | renames all keys for another layout |
 //!
-//! The last two reach the cluster through the trait [`Shards`], which the server and the simulator
-//! implement.
+//! The last three reach the cluster through the trait [`Shards`], which the server and the
+//! simulator implement.
 
 mod command;
 pub mod convert;
+pub mod databases;
 pub mod errors;
 mod glob;
 pub mod key;

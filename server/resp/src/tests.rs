@@ -6,6 +6,7 @@ use crate::{Command, Context, Plan, Protocol, Reply, Spec, decoded};
 use bytes::Bytes;
 use keyspace::job::{self, Effects, Job, Request};
 use keyspace::{Budget, Entries, Group, MILLISECOND, Stored};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use wire::auth::{PrincipalId, Rights};
@@ -33,6 +34,9 @@ struct Scripts {
     replies: Vec<Reply>,
     /// True if each script then exceeds a limit.
     aborts: bool,
+    /// The clock, and the time that passes after each reading of it.
+    elapsed: Cell<Duration>,
+    tick: Duration,
 }
 
 impl Store {
@@ -164,7 +168,7 @@ impl Interpreter for Scripts {
     }
 
     fn elapsed(&self) -> Duration {
-        Duration::ZERO
+        self.elapsed.replace(self.elapsed.get() + self.tick)
     }
 
     fn unix_us(&self) -> i64 {
@@ -366,4 +370,39 @@ fn a_script_reaches_only_the_tags_of_its_declared_keys() {
     for ((line, expected), reply) in cases.iter().zip(replies.iter().map(text)) {
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
+}
+
+#[test]
+fn a_slow_transaction_is_discarded_only_if_it_copies_very_much() {
+    let status_after_renames = |value_bytes: usize| {
+        let mut plan = Plan::default();
+        plan.reset(CONTEXT);
+        let fill = format!("SETRANGE a {value_bytes} x");
+        for line in [fill.as_str()].into_iter().chain(["RENAME a b", "RENAME b a"].repeat(50)) {
+            Spec::of(&words(line)).unwrap().parse(&words(line), &mut plan).unwrap();
+        }
+
+        let mut steps = Vec::new();
+        for (at, step) in plan.steps().enumerate() {
+            Step { joins: at > 0, ..step }.write(&mut steps);
+        }
+        let job = Job {
+            principal: PrincipalId::ANONYMOUS,
+            rights: Rights::anonymous(),
+            now: NOW,
+            mark: 0,
+            keys: Vec::new(),
+            requests: vec![Request { session: [1; 16], sequence: 1, steps, sources: Vec::new() }],
+        };
+
+        let mut slow = Scripts { tick: Duration::from_millis(400), ..Scripts::default() };
+        let effects = script::run(job, Purpose::Staging, &mut slow, &mut |_| Some(None)).unwrap();
+        match decoded(&effects[0].steps).next().unwrap().action {
+            Action::Answer(status, _) => status,
+            other => panic!("{other:?} is no answer"),
+        }
+    };
+
+    assert_eq!(status_after_renames(10), Status::Done);
+    assert_eq!(status_after_renames(1_000_000), Status::Failed);
 }

@@ -6,13 +6,8 @@ use super::store::Store;
 use super::{cursor, failure};
 use client::cache::List;
 use resp::staged::Support;
-use resp::{Keyspace, Pattern, Reply, Shards, errors, key};
-use std::ops::Range;
-use wire::Call;
-use wire::cache::redis::{self, DATABASES, Epoch, KeyLayout, Usage};
-use wire::cache::steps::results::{Row, Status};
-use wire::cache::steps::{Action, Key, Step};
-use wire::message::{CacheCommands, CacheRequest};
+use resp::{Keyspace, Pattern, Reply, Shards, databases, errors, key};
+use wire::cache::redis::{self, DATABASES, KeyLayout};
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
@@ -28,11 +23,14 @@ pub async fn run(
     database: u8,
     command: Keyspace,
 ) -> Result<Reply, Reply> {
+    let epoch = store.view.epoch;
     let has_epochs = store.view.support >= Support::Holds;
     let prefix = store.layout().prefix(database);
     let has_steps = store.view.support >= Support::Steps;
     if command == Keyspace::Size && has_steps && permit.reads_all(prefix) {
-        return Ok(Reply::Integer(counted_keys(store, database).await?.cast_signed()));
+        let cluster = store.cluster().await?;
+        let count = databases::count_keys(&cluster, || cluster.0.layout(), epoch, database).await?;
+        return Ok(Reply::Integer(count.cast_signed()));
     }
 
     let flushed = match command {
@@ -42,42 +40,24 @@ pub async fn run(
         Keyspace::FlushAll => Some((0..DATABASES, "FLUSHALL".into())),
         _ => None,
     };
-    if let Some((databases, description)) = flushed {
-        databases.clone().try_for_each(|it| permit.flush(store.layout().prefix(it)))?;
+    if let Some((numbers, description)) = flushed {
+        numbers.clone().try_for_each(|it| permit.flush(store.layout().prefix(it)))?;
         permit.audit(&description);
         if has_steps && store.layout() == KeyLayout::Single {
-            return flush_at_once(store, databases).await;
+            databases::flush(&store.cluster().await?, epoch, numbers).await?;
+            return Ok(Reply::OK);
         }
     }
 
     let reply = run_unchecked(store, database, command).await?;
     // A listing carries no epoch, so it would miss keys if a conversion had begun meanwhile.
     if has_epochs {
-        usage(store, 1, database).await?;
+        let usage = store.cluster().await?.usage(1, 1 << database).await?;
+        if usage.iter().any(|(shards_epoch, _)| *shards_epoch > epoch) {
+            return Err(errors::CONVERTING);
+        }
     }
     Ok(reply)
-}
-
-/// Returns the number of a database's keys, as its shards have counted them.
-async fn counted_keys(store: &Store, database: u8) -> Result<u64, Reply> {
-    let shards = store.cluster().await?.0.layout();
-    let all = usage(store, shards.count(), database).await?;
-
-    let counts = match store.layout() {
-        KeyLayout::Single => &all[shards.shard(store.layout().prefix(database)) as usize..][..1],
-        KeyLayout::Spread => &all[..],
-    };
-    Ok(counts.iter().map(|it| it.keys).sum())
-}
-
-/// Returns a database's usage in each of the first `shards` shards. Fails if a conversion has
-/// begun.
-async fn usage(store: &Store, shards: u32, database: u8) -> Result<Vec<Usage>, Reply> {
-    let all = store.cluster().await?.usage(shards, 1 << database).await?;
-    if all.iter().any(|(epoch, _)| *epoch > store.view.epoch) {
-        return Err(errors::CONVERTING);
-    }
-    Ok(all.iter().map(|(_, usage)| usage[usize::from(database)]).collect())
 }
 
 async fn run_unchecked(store: &Store, database: u8, command: Keyspace) -> Result<Reply, Reply> {
@@ -101,39 +81,6 @@ async fn run_unchecked(store: &Store, database: u8, command: Keyspace) -> Result
             };
             delete(store, ALL_DATABASES, is_redis_key).await
         }
-    }
-}
-
-/// Has the shard of each database delete all of its keys at one moment.
-async fn flush_at_once(store: &Store, databases: Range<u8>) -> Result<Reply, Reply> {
-    let cluster = store.cluster().await?;
-    let Epoch(epoch) = store.view.epoch;
-    let send = |database| {
-        let name = KeyLayout::Single.prefix(database);
-        let mut steps = Vec::new();
-        Step { joins: false, ..Step::joined(Key::named(name), Action::Flush) }.write(&mut steps);
-
-        let request =
-            CacheCommands { call: Call::NONE, epoch, after: 0, round: 0, name, steps: &steps };
-        cluster.request(None, CacheRequest::CacheCommands(request))
-    };
-
-    let mut has_flushed = false;
-    let mut errors = Vec::new();
-    for call in Vec::from_iter(databases.map(send)) {
-        match call.await {
-            Ok((_, rows)) if Row::each(&rows).flatten().any(|it| it.status == Status::Done) => {
-                has_flushed = true;
-            }
-            Ok(_) => errors.push(errors::OOM),
-            Err(fault) => errors.push(fault.into()),
-        }
-    }
-
-    match errors.into_iter().max_by_key(errors::is_timeout) {
-        None => Ok(Reply::OK),
-        Some(error) if has_flushed && !errors::is_timeout(&error) => Err(errors::in_part(&error)),
-        Some(error) => Err(error),
     }
 }
 

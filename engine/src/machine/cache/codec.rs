@@ -60,7 +60,6 @@ impl Cache {
         let probe = self.entries.probe(key);
         let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
         let slot = self.entries.insert_by(probe, insert);
-        self.database_keys.count(key, 1);
         self.unlinked.insert(version, slot);
         Ok(Part::Last)
     }
@@ -75,6 +74,7 @@ impl Cache {
         let entry = &self.entries[slot];
         let pool = self.pool_of(entry.key(), entry.version);
         self.pools[pool].link(pool, registry, slot, self.entries.row_mut(slot));
+        self.count_key(slot, 1);
         SliceProgress::More
     }
 

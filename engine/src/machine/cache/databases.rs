@@ -8,6 +8,7 @@
 
 use super::{Cache, Pool};
 use crate::machine::View;
+use crate::machine::collections::table::Row as _;
 use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
@@ -16,13 +17,19 @@ use wire::cache::redis::{self, DATABASES, Epoch, KeyLayout, Usage};
 use wire::message::{Eviction, Value};
 use wire::{Code, name};
 
-/// The number of each database's keys, in whichever pool they are.
+/// The number of each database's keys by their apparent layout, in whichever pool they are. Flushed
+/// entries do not count.
 #[derive(Default, PartialEq, Debug)]
-pub(super) struct KeyCounts([u64; DATABASES as usize]);
+pub(super) struct KeyCounts([[u64; KeyLayout::ALL.len()]; DATABASES as usize]);
 
 impl KeyCounts {
-    pub(super) fn of(&self, database: u8) -> u64 {
-        self.0[usize::from(database)]
+    /// The number of keys that a database has in `layout`. Any name is a key in the spread layout.
+    pub(super) fn of(&self, database: u8, layout: KeyLayout) -> u64 {
+        let counts = &self.0[usize::from(database)];
+        match layout {
+            KeyLayout::Single => counts[layout as usize],
+            KeyLayout::Spread => counts.iter().sum(),
+        }
     }
 
     /// Counts a cache entry that is created (1) or removed (-1).
@@ -31,13 +38,26 @@ impl KeyCounts {
         if key.starts_with(b"redis")
             && let Some(database) = redis::database_of(key)
         {
-            let count = &mut self.0[usize::from(database)];
+            let layout = KeyLayout::of_key(database, key);
+            let count = &mut self.0[usize::from(database)][layout as usize];
             *count = count.strict_add_signed(change);
         }
+    }
+
+    pub(super) fn on_flush(&mut self, database: u8) {
+        self.0[usize::from(database)][KeyLayout::Single as usize] = 0;
     }
 }
 
 impl Cache {
+    /// Counts the entry in `slot` as loaded (1) or removed (-1), unless it is flushed.
+    #[inline(always)]
+    pub(super) fn count_key(&mut self, slot: u32, change: i64) {
+        if !self.is_flushed(slot) {
+            self.database_keys.count(self.entries[slot].key(), change);
+        }
+    }
+
     /// True if any key may be [blocked](Cache::is_blocked).
     #[inline]
     pub(in crate::machine) fn may_block(&self) -> bool {
@@ -136,11 +156,16 @@ impl Cache {
             return View::Refused(Code::Busy);
         }
 
+        // During a conversion, keys have the names of both layouts.
+        let layout = if self.epoch.is_serving() { self.epoch.layout() } else { KeyLayout::Spread };
+
         let mut rows = Vec::new();
         for database in (0..DATABASES).filter(|it| databases >> it & 1 == 1) {
             let namespace = name::namespace(redis::prefix(database));
             let mut usage = self.usage(namespace, registry.expiry_time(at));
-            usage.keys = self.database_keys.of(database);
+            usage.keys = self.database_keys.of(database, layout);
+            // The pool still counts the flushed entries that are not removed yet.
+            usage.expiring = usage.expiring.min(usage.keys);
             usage.write(&mut rows);
         }
 

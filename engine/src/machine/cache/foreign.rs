@@ -57,7 +57,7 @@ impl Cache {
 
         let entry = &self.entries[slot];
         self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
-        self.database_keys.count(key, -1);
+        self.count_key(slot, -1);
         self.entries.remove_by(probe, slot, Blocks::remove);
         self.entries.trim(&probe);
     }

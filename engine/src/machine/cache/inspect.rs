@@ -51,7 +51,7 @@ impl Cache {
     pub(in crate::machine) fn verify(&self, level: Level, census: &mut Census) {
         let mut database_keys = super::KeyCounts::default();
         for (slot, entry) in self.entries.iter() {
-            database_keys.count(entry.key(), 1);
+            database_keys.count(entry.key(), (!self.is_flushed(slot)).into());
             census.timers += usize::from(entry.deadline != Elapsed::MAX);
             assert_eq!(self.entries.find(entry.key()), Some(slot));
             assert_eq!(usize::from(entry.pool), self.pool_of(entry.key(), entry.version));

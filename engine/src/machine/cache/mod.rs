@@ -853,12 +853,12 @@ impl Cache {
         if self.is_doubled {
             self.cede_if_foreign(registry, slot);
         }
+        self.count_key(slot, -1);
 
         let entry = &self.entries[slot];
         let pool = &mut self.pools[usize::from(entry.pool)];
         let probe = self.entries.probe(entry.key());
         pool.unlink(registry, slot, entry);
-        self.database_keys.count(entry.key(), -1);
 
         if reason == ChangeKind::Expired {
             pool.expired += 1;

@@ -106,6 +106,7 @@ impl Cache {
             let Some(entry) = self.entries.get(slot) else { return };
             let is_listed = entry.deadline > now
                 && entry.key().starts_with(list.prefix)
+                && !self.is_flushed(slot)
                 && !registry.is_foreign_row(entry.key());
             if is_listed {
                 let value_bytes =

@@ -234,6 +234,7 @@ const REDIS: &[(&str, &[&str])] = &[
     ),
     ("small transaction", &["committed"]),
     ("large transaction", &["committed", "applied over several entries", "abandoned", "audited"]),
+    ("flush", &["in one entry", "over several entries"]),
     ("conversion", &["to single", "to spread", "turned back", "resumed", "unknown to a front"]),
     ("split", &["in single"]),
 ];

@@ -6,6 +6,8 @@ use crate::Feature;
 
 /// The number of the Redis database that the Redis port's callers use.
 pub(crate) const REDIS_DATABASE: u8 = 7;
+/// The number of the Redis database that is flushed.
+pub(crate) const FLUSHED_DATABASE: u8 = 8;
 /// The namespace of the gateways' callers.
 pub(crate) const GATEWAYS: &str = "http";
 /// The namespace in which the workers of a tight run may evict keys.
@@ -31,7 +33,7 @@ pub(crate) fn namespaces(feature: Feature) -> &'static [&'static str] {
         Feature::Topics => &["topic"],
         Feature::Gateways => &[GATEWAYS],
         Feature::Auth => &[TENANTS[0], TENANTS[1], TENANTS[2], TENANTS[3], SCRIPTS],
-        Feature::Redis => &["redis7"],
+        Feature::Redis => &["redis7", "redis8"],
         Feature::Tight => &[TIGHT, TIGHT_PINNED, BYSTANDER, BYSTANDER_PINNED],
         Feature::NearCaches | Feature::Subscriptions | Feature::Splits | Feature::Upgrades => &[],
     }

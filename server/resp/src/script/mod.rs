@@ -36,7 +36,7 @@ const ENTRY_GROUP_BYTES_MAX: usize = 4 << 20;
 const JOB_TIME: Duration = Duration::from_millis(50);
 /// The size of the values that a job has loaded after which it starts no further group, in bytes.
 const JOB_BYTES: usize = 8 << 20;
-/// The time after which a group fails, instead of running another script or copying more.
+/// The time after which a group fails, if it has another script or has copied very much.
 const GROUP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the state of a key that a job lacks, or `None` if the job is cancelled.
@@ -247,12 +247,14 @@ impl Runner<'_, '_> {
         results: &mut Vec<u8>,
     ) -> Result<(), Stop> {
         let work_bytes = self.overlay.group_bytes_max;
+        let mut copied_bytes = 0;
         for command in steps.chunk_by(|_, next| next.is_conditional) {
             let mut budget = Budget { results_bytes, work_bytes };
             self.overlay.run(command, &mut budget, results).map_err(|halt| self.stop_for(halt))?;
 
-            let has_copied = budget.work_bytes < work_bytes;
-            if has_copied && self.interpreter.elapsed() >= began + GROUP_TIME_MAX {
+            copied_bytes += work_bytes - budget.work_bytes;
+            let has_copied_much = copied_bytes > GROUP_BYTES_MAX;
+            if has_copied_much && self.interpreter.elapsed() >= began + GROUP_TIME_MAX {
                 return Err(Stop::Failed(errors::TRANSACTION_TOO_SLOW));
             }
         }

@@ -2,8 +2,8 @@
 //! of keys.
 //!
 //! A flush is a committed hold. The database's entries with lower versions than its id are
-//! *flushed*: steps treat them as absent, and ticks remove them. All other requests for the
-//! database wait until that is done, as under any hold.
+//! *flushed*: steps, listings and counts treat them as absent, and ticks remove them. All other
+//! requests for the database wait until that is done, as under any hold.
 
 use super::{Added, Cache, Head, Hold};
 use crate::ids::SessionId;
@@ -36,7 +36,7 @@ impl Cache {
         if self.owners_under(prefix).next().is_some() {
             return Verdict::NotYet;
         }
-        if self.database_keys.of(database) == 0 {
+        if self.database_keys.of(database, KeyLayout::Single) == 0 {
             return answer(Status::Done);
         }
 
@@ -67,6 +67,7 @@ impl Cache {
             growth: Added::default(),
         };
         self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
+        self.database_keys.on_flush(database);
         self.advance_flush(registry);
         answer(Status::Done)
     }
@@ -99,10 +100,17 @@ impl Cache {
         let pool = self.pool_of_write(name);
 
         // The pool may also have keys without the prefix, which other clients have stored.
-        let mut next = self.pools[pool].by_version.first();
+        let mut next = match self.last_spared(id) {
+            Some(slot) => self.pools[pool].by_version.after(self.entries[slot].rank),
+            None => self.pools[pool].by_version.first(),
+        };
+        let mut spared = None;
         let mut removed_count = 0;
         while let Some(slot) = next.filter(|slot| self.entries[*slot].version < id) {
-            if removed_count == FLUSHED_PER_ENTRY_MAX {
+            if removed_count == FLUSHED_PER_ENTRY_MAX && self.is_flushed(slot) {
+                if let Some(spared) = spared {
+                    self.holds.last_spared = Some((id, self.entries[spared].key().into()));
+                }
                 return;
             }
 
@@ -110,9 +118,17 @@ impl Cache {
             if self.is_flushed(slot) {
                 self.remove_flushed(registry, slot);
                 removed_count += 1;
+            } else {
+                spared = Some(slot);
             }
         }
         self.holds.all.remove(at);
+    }
+
+    /// The slot of the last entry that flush `id` has passed over, unless that has changed since.
+    fn last_spared(&self, id: u64) -> Option<u32> {
+        let (_, key) = self.holds.last_spared.as_ref().filter(|(flush, _)| *flush == id)?;
+        self.entries.find(key).filter(|slot| self.entries[*slot].version < id)
     }
 
     #[inline(never)]

@@ -25,6 +25,7 @@ use crate::machine::Outcome;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::SessionRegistry;
 use crate::time::{Elapsed, millis};
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -40,6 +41,9 @@ pub(in crate::machine) struct Holds {
     all: Vec<Hold>,
     /// The rows that the running snapshot has yet to write.
     walk: VecDeque<codec::Row>,
+    /// The id of a flush, and the last key that it has passed over. This only saves work, and is
+    /// not replicated.
+    last_spared: Option<(u64, Box<[u8]>)>,
 }
 
 struct Hold {
@@ -82,7 +86,7 @@ impl Holds {
     /// True if some committed writes are not applied yet. A listing would then miss acknowledged
     /// keys.
     pub(super) fn is_applying(&self) -> bool {
-        self.all.iter().any(|it| it.head.is_committed)
+        self.all.iter().any(|it| it.head.is_committed && !it.head.is_flush)
     }
 
     pub(super) fn cover(&self, key: &[u8]) -> bool {

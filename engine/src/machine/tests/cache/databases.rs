@@ -62,7 +62,7 @@ fn enter(kit: &mut Kit, resp_epoch: Epoch) {
     );
 }
 
-fn usage(kit: &Kit) -> Usage {
+pub(super) fn usage(kit: &Kit) -> Usage {
     let (kind, body) = body(CacheUsage::KIND, |out| CacheUsage { databases: 1 }.encode(out));
     let View::Answer { body, .. } = kit.machine.ask(kind, &body) else { panic!("no usage") };
     Usage::read_all(Value::decode(&body).unwrap().value)[0]

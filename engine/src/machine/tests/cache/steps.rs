@@ -1,5 +1,6 @@
 //! Tests of groups of steps in the log: their bounds, their order, and their retries.
 
+use super::databases::usage;
 use super::eviction::lead;
 use super::ops::{restart, shard_of};
 use crate::limits::FLUSHED_PER_ENTRY_MAX;
@@ -117,15 +118,19 @@ fn a_flush_takes_effect_at_once_and_is_finished_by_ticks_even_after_a_restart() 
 
     let rows = run_on(&mut kit, b"redis0/{db0}", 3, 0, &[&[Action::Flush]]);
     assert_eq!(statuses(&rows), [Status::Done]);
+    assert_eq!(usage(&kit).keys, 1, "the native key");
     restart(&mut kit);
+    assert_eq!(usage(&kit).keys, 1);
 
     // The last key is not removed yet. Adding to its old value would fail.
     let last = key(KEYS - 1);
     run_on(&mut kit, &last, 4, 0, &[&[Action::Add(7)]]);
     assert_eq!(kit.get(&last), None, "other requests wait");
+    assert_eq!(usage(&kit).keys, 2);
 
     (0..2).for_each(|_| kit.tick(1));
     assert_eq!(kit.get(&last).unwrap().1, b"7");
     assert!((0..KEYS - 1).all(|number| kit.get(&key(number)).is_none()));
     assert_eq!(kit.get(b"redis0/native").unwrap().1, b"set");
+    assert_eq!(usage(&kit).keys, 2);
 }

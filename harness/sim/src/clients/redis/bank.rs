@@ -11,13 +11,9 @@ use super::wires::{CALLER_CONNECTIONS, Network};
 use super::{Shared, View};
 use crate::workload::names::REDIS_DATABASE;
 use engine::time::{Duration, Time};
+use resp::Reply;
 use resp::staged::Support;
-use resp::{Command, Context, Plan, Reply, Spec, errors};
-use wire::bytes::Reader;
-use wire::cache::ops::parse_integer;
 use wire::cache::redis::Epoch;
-use wire::cache::steps::Step;
-use wire::cache::steps::results::{Row, Status};
 
 pub(super) const COUNTER: &str = "{bank}count";
 
@@ -124,60 +120,23 @@ impl Teller {
 
 async fn audit(gateway: Gateway, accounts: usize) -> Result<Done, Reply> {
     let lines = (0..accounts).map(|at| format!("GET {{bank}}{at}"));
-    Ok(Done::Audit(transact(&gateway, lines).await?.iter().sum()))
+    Ok(Done::Audit(gateway.transact(REDIS_DATABASE, lines).await?.iter().sum()))
 }
 
 async fn pay_all(gateway: Gateway, accounts: usize, payer: usize) -> Result<Done, Reply> {
     let amounts = (0..accounts).map(|at| (at, if at == payer { 1 - accounts as i64 } else { 1 }));
-    let numbers = transact(&gateway, payments(amounts)).await?;
+    let numbers = gateway.transact(REDIS_DATABASE, payments(amounts)).await?;
     Ok(Done::Large(numbers[..accounts].iter().sum(), numbers[accounts]))
 }
 
 async fn pay_one(gateway: Gateway, accounts: [usize; 2]) -> Result<Done, Reply> {
     // The read keeps the payments from being sent as plain writes.
     let lines = payments(accounts.into_iter().zip([7, -7])).chain([format!("GET {COUNTER}")]);
-    Ok(Done::Small(transact(&gateway, lines).await?[3]))
+    Ok(Done::Small(gateway.transact(REDIS_DATABASE, lines).await?[3]))
 }
 
 /// The commands that add amounts to accounts, and then increment the counter.
 fn payments(amounts: impl Iterator<Item = (usize, i64)>) -> impl Iterator<Item = String> {
     let lines = amounts.map(|(at, amount)| format!("INCRBY {{bank}}{at} {amount}"));
     lines.chain([format!("INCR {COUNTER}")])
-}
-
-/// Runs commands as one group, and returns their replies as numbers.
-async fn transact(
-    gateway: &Gateway,
-    lines: impl Iterator<Item = String>,
-) -> Result<Vec<i64>, Reply> {
-    let mut plan = Plan::default();
-    plan.reset(Context { database: REDIS_DATABASE, layout: gateway.epoch.layout(), now_us: 0 });
-    let shapes = Vec::from_iter(lines.map(|line| {
-        let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
-        match Spec::of(&words).and_then(|spec| spec.parse(&words, &mut plan)) {
-            Ok(Command::Data(shape)) => shape,
-            other => panic!("{line} is {other:?}"),
-        }
-    }));
-
-    let mut steps = Vec::new();
-    for (at, step) in plan.steps().enumerate() {
-        Step { joins: at > 0, ..step }.write(&mut steps);
-    }
-
-    let rows = gateway.run(&steps, &[]).await?;
-    let Some(Ok(Row { status: Status::Done, results })) = Row::each(&rows).next() else {
-        return Err(errors::CONTENDED);
-    };
-    let mut results = Reader::new(results);
-    Ok(shapes.into_iter().map(|shape| number(&shape.reply(&mut results))).collect())
-}
-
-fn number(reply: &Reply) -> i64 {
-    match reply {
-        Reply::Null => 0,
-        Reply::Integer(it) => *it,
-        Reply::Bulk(it) => parse_integer(it).expect("an account has a number"),
-        other => panic!("{other:?} is not a number"),
-    }
 }

@@ -7,10 +7,12 @@
 //! - A lock has one holder, and keeps its token and its TTL across conversions ([callers]).
 //! - No transaction or script sees a part of another, reads a stale counter, or overwrites an
 //!   increment ([callers], [bank]).
+//! - A flush is atomic, and keys are counted correctly ([flusher]).
 
 mod bank;
 mod callers;
 mod converter;
+mod flusher;
 pub(crate) mod interpreter;
 mod port;
 mod staging;
@@ -23,6 +25,7 @@ use callers::Caller;
 use converter::Converter;
 use engine::machine::meta::Meta;
 use engine::time::{Duration, Time};
+use flusher::Flusher;
 use port::Port;
 use resp::staged::Support;
 use std::collections::BTreeSet;
@@ -38,6 +41,7 @@ pub(crate) struct RedisPorts {
     ports: Vec<Port>,
     tellers: Vec<Teller>,
     converters: Vec<Converter>,
+    flusher: Flusher,
 }
 
 /// The state that the clients and their checks share.
@@ -69,8 +73,9 @@ struct View {
 }
 
 impl RedisPorts {
-    /// `accounts` is the number of keys that a large transaction changes.
-    pub fn new(rng: Random, accounts: usize) -> RedisPorts {
+    /// `accounts` is the number of keys that a large transaction changes, and `flushed` the number
+    /// that a flush deletes.
+    pub fn new(rng: Random, accounts: usize, flushed: usize) -> RedisPorts {
         let (cells, operations, epoch, counter, lock, holder, rests) = Default::default();
         let support = Support::Holds;
         let mut shared =
@@ -83,7 +88,8 @@ impl RedisPorts {
         let ports = [0, 3].map(port).into();
         let tellers = (0..2).map(|_| Teller::new(accounts, &mut shared)).collect();
         let converters = (0..2).map(|_| Converter::new(&mut shared)).collect();
-        RedisPorts { shared, network: Network::default(), ports, tellers, converters }
+        let flusher = Flusher::new(flushed, &mut shared);
+        RedisPorts { shared, network: Network::default(), ports, tellers, converters, flusher }
     }
 
     /// Runs all clients. `metas` has each running node's knowledge of the cluster. Returns the
@@ -94,6 +100,7 @@ impl RedisPorts {
         let RedisPorts { shared, network, .. } = self;
         self.ports.iter_mut().try_for_each(|port| port.step(network, shared))?;
         self.tellers.iter_mut().try_for_each(|teller| teller.step(network, shared))?;
+        self.flusher.step(network, shared)?;
         Ok(self.converters.iter_mut().filter_map(|it| it.step(network, shared, metas)).collect())
     }
 
@@ -125,9 +132,9 @@ impl RedisPorts {
             && self.tellers.iter().any(|teller| teller.audited_at > since)
     }
 
-    /// True if a teller's transaction has not ended, and so may still add data.
+    /// True if a transaction has not ended, and so may still add data.
     pub fn has_open_transaction(&self) -> bool {
-        !self.tellers.iter().all(Teller::is_idle)
+        !self.tellers.iter().all(Teller::is_idle) || !self.flusher.is_idle()
     }
 
     /// Describes the result of a converter's last step.

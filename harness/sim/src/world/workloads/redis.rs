@@ -11,6 +11,7 @@ use crate::world::World;
 use crate::{Feature, Report};
 use engine::ids::ConnId;
 use engine::level::Level;
+use engine::limits::FLUSHED_PER_ENTRY_MAX;
 use engine::machine::meta::Meta;
 use engine::time::{Duration, Time};
 use std::ops::Range;
@@ -43,7 +44,12 @@ impl Redis {
         let accounts = [4, 4, 300, 300, most][rng.usize(..5)];
         let first_layout = Some(KeyLayout::ALL[rng.usize(..3).min(1)]);
 
-        let ports = RedisPorts::new(rng, accounts);
+        // A run has either many accounts or many keys to flush, or its conversions take too long.
+        let has_room = accounts < most && !world.options.has(Feature::Tight);
+        let is_large = has_room && world.options.seed.is_multiple_of(3);
+        let flushed = if is_large { FLUSHED_PER_ENTRY_MAX + 50 } else { 5 };
+
+        let ports = RedisPorts::new(rng, accounts, flushed);
         Redis { ports, first_layout, operate_at: Time::ZERO, settled_at: None, wake_at: Time::ZERO }
     }
 
