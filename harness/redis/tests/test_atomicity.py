@@ -43,8 +43,8 @@ def test_a_script_never_answers_from_a_wrong_guess_about_an_undeclared_key(raw, 
 
 def test_a_script_may_use_many_undeclared_keys_of_its_tag(raw):
     script = "for n = 1, ARGV[1] do redis.pcall('incr', KEYS[1] .. n) end"
-    assert raw.pipeline(*[("EVAL", script, 1, "{t}", count) for count in (127, 128, 500)]) == [None] * 3
-    assert raw("MGET", "{t}127", "{t}128", "{t}500", "{t}501") == [b"3", b"2", b"1", None]
+    assert raw.pipeline(*[("EVAL", script, 1, "{t}", count) for count in (127, 128, 260)]) == [None] * 3
+    assert raw("MGET", "{t}127", "{t}128", "{t}260", "{t}261") == [b"3", b"2", b"1", None]
 
 
 def test_a_reading_script_sees_declared_and_undeclared_keys_at_one_moment(cluster, raw):

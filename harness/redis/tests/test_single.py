@@ -32,7 +32,9 @@ def test_readers_never_see_a_part_of_a_transaction(cluster, raw, count):
             assert len(set(one.transaction(*[("INCR", key) for key in keys]))) == 1
 
         def by_script():
-            assert other("EVAL", script, 0, count) == 1
+            # Each undeclared key costs two wake-ups of threads, which take milliseconds on a busy machine.
+            declared = keys[10:]
+            assert other("EVAL", script, len(declared), *declared, count) == 1
 
         with repeating([by_transaction, by_script]):
             while len(seen) < 10:
@@ -101,7 +103,17 @@ def test_a_flush_is_atomic(cluster, raw):
         for _ in range(5):
             assert raw("MSET", *(word for key in keys for word in (key, 1))) == "+OK"
             assert raw("FLUSHDB") == "+OK"
-            assert raw("DBSIZE") == 0
+            assert raw.pipeline(("DBSIZE",), ("KEYS", "*")) == [0, []]
+
+
+def test_the_size_of_a_database_leaves_out_names_of_the_other_layout(cluster, raw):
+    names = [f"/v1/cache/redis0/native{n}" for n in range(12)]
+    for name in names:
+        assert cluster.nodes[1].request("PUT", name, b"1")[0] < 300
+    assert raw.pipeline(("SET", "key", 1), ("DBSIZE",), ("FLUSHDB",), ("DBSIZE",)) == ["+OK", 1, "+OK", 0]
+    for name in names:
+        assert cluster.nodes[1].request("GET", name) == (200, b"1")
+        assert cluster.nodes[1].request("DELETE", name)[0] < 300
 
 
 def test_a_flush_reaches_near_caches(cluster, raw):

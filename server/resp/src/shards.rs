@@ -16,6 +16,9 @@ use wire::queues::{Receipt, Row};
 
 /// The maximum number of requests that one procedure has in flight.
 const REQUESTS_AT_ONCE: usize = 16;
+/// The size of the writes in flight after which a procedure sends no further one, in bytes. Each
+/// has its own deadline, and on a slow disk or link it must not spend that behind the others.
+const WRITTEN_BYTES_AT_ONCE: usize = 2 << 20;
 
 /// A client of the cluster, with one session.
 pub trait Shards {
@@ -152,8 +155,10 @@ pub(crate) async fn apply_each<'a, Call: Future<Output = Result<(u64, Bytes), Fa
     send: impl Fn(&[u8], &[u8]) -> Call,
 ) -> Result<Vec<Outcome>, Fault> {
     let (mut ops, mut sent, mut results) = (ops.peekable(), VecDeque::new(), Vec::new());
+    let mut sent_bytes = 0;
     loop {
         while sent.len() < REQUESTS_AT_ONCE
+            && sent_bytes < WRITTEN_BYTES_AT_ONCE
             && let Some(&(name, _)) = ops.peek()
         {
             let (mut list, mut count) = (Vec::new(), 0);
@@ -165,10 +170,13 @@ pub(crate) async fn apply_each<'a, Call: Future<Output = Result<(u64, Bytes), Fa
                 Keyed { joins: false, key, op }.write(&mut list);
                 count += 1;
             }
-            sent.push_back(send(name, &list));
+            sent_bytes += list.len();
+            sent.push_back((send(name, &list), list.len()));
         }
-        let Some(call) = sent.pop_front() else { return Ok(results) };
+
+        let Some((call, bytes)) = sent.pop_front() else { return Ok(results) };
         results.extend(outcomes(&call.await?.1)?);
+        sent_bytes -= bytes;
     }
 }
 

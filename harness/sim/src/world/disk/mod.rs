@@ -557,7 +557,7 @@ impl Disk {
                 }
             }
         }
-        let snapshots = self.snapshots.iter();
+        let snapshots = self.snapshots.iter().filter(|(_, bytes)| !bytes.is_empty());
         places.extend(snapshots.map(|((group, index), bytes)| Extent {
             file: File::Snapshot(*group, *index),
             at: 0,
