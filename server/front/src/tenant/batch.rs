@@ -14,7 +14,7 @@ use std::time::Duration;
 use wire::Call;
 use wire::cache::redis::Epoch;
 use wire::cache::steps::put_value;
-use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX};
+use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX, WINDOW_REPLIES_MAX};
 use wire::message::{CacheCommands, CacheQueries, CacheScripts, CallCancel, SessionClose};
 use wire::request::Facts;
 
@@ -43,6 +43,8 @@ pub(super) struct Batch {
     /// The time from which the deadline of its oldest part counts.
     pub since: Moment,
     pub flight: Flight,
+    /// The sequence number of the call that it was first sent to follow; 0 = none.
+    pub follows: u64,
     /// Its result, if that came before the result of an earlier batch.
     pub early: Option<Result<OwnedRows, Failure>>,
 }
@@ -96,6 +98,8 @@ struct List {
     kind: Kind,
     epoch: Epoch,
     after: Cell<u64>,
+    /// For scripts, a call whose result the shard should still remember; 0 = none.
+    keeps: u64,
     was_sent: Cell<bool>,
     /// The first key.
     name: Vec<u8>,
@@ -123,6 +127,7 @@ impl Default for List {
             kind: Kind::Read,
             epoch: Epoch::FIRST,
             after: Cell::new(0),
+            keeps: 0,
             was_sent: Cell::new(false),
             name: Vec::new(),
             steps: Vec::new(),
@@ -151,10 +156,17 @@ impl Batch {
 
         let Batch { list, members, .. } = self;
         assert!(members.is_empty(), "its parts have gone back to their connections");
-        let is_native = route.is_native;
-        let traits = Traits::default();
-        let flight = Flight::Unsent;
-        Batch { list, members, traits, sources_bytes: 0, is_native, since, flight, early: None }
+        Batch {
+            list,
+            members,
+            traits: Traits::default(),
+            sources_bytes: 0,
+            is_native: route.is_native,
+            since,
+            flight: Flight::Unsent,
+            follows: 0,
+            early: None,
+        }
     }
 
     /// True if a part may join.
@@ -213,13 +225,18 @@ impl Batch {
         })
     }
 
-    /// Returns the batch's request, which follows the call with sequence number `after`; 0 = none.
-    pub fn ask(&mut self, after: u64) -> Ask {
-        if self.sources_bytes > 0 {
-            let sources = self.sources(|part| part.is_resent);
-            Rc::get_mut(&mut self.list).expect("it has not been sent").sources = sources;
+    /// Returns the batch's request, which follows call `after`, and does not confirm the reply to
+    /// call `keeps`. Both are sequence numbers; 0 = none.
+    pub fn ask(&mut self, after: u64, keeps: u64) -> Ask {
+        let sources = (self.sources_bytes > 0).then(|| self.sources(|part| part.is_resent));
+        let list = Rc::get_mut(&mut self.list).expect("it has not been sent");
+        if let Some(sources) = sources {
+            list.sources = sources;
         }
-        self.list.after.set(after);
+
+        list.after.set(after);
+        list.keeps = keeps;
+        self.follows = after;
         Ask(Request::List(Rc::clone(&self.list)))
     }
 
@@ -297,7 +314,10 @@ impl ShardRequest for Ask {
                 let after = list.after.get();
                 CacheCommands { call, epoch, after, round: 0, name, steps }.encode(out);
             }
-            _ => CacheScripts { call, epoch, is_retry, name, steps, sources }.encode(out),
+            _ => {
+                let call = keeping(call, list.keeps);
+                CacheScripts { call, epoch, is_retry, name, steps, sources }.encode(out);
+            }
         }
     }
 
@@ -312,4 +332,11 @@ impl ShardRequest for Ask {
     fn close_session(session: SessionId) -> Ask {
         Ask(Request::Close(session))
     }
+}
+
+/// Changes a call so that it does not confirm the reply to call `kept`, unless that is 0 or outside
+/// its window.
+fn keeping(call: Call, kept: u64) -> Call {
+    let is_in_window = kept != 0 && call.sequence < kept + WINDOW_REPLIES_MAX;
+    if is_in_window { Call { answered_below: call.answered_below.min(kept), ..call } } else { call }
 }

@@ -152,6 +152,12 @@ impl Kind {
         matches!(self, Kind::Read | Kind::Trial)
     }
 
+    /// The index of a target's lane of this kind.
+    #[inline]
+    fn lane(self, target: usize) -> usize {
+        target * Kind::ALL.len() + self as usize
+    }
+
     /// The kind and the target of the lane with this index.
     #[inline]
     fn of_lane(lane: usize) -> (Kind, usize) {
@@ -198,7 +204,7 @@ impl<L> Tenant<L> {
         steps: &mut Cow<'_, [u8]>,
     ) -> Result<Place, Refusal> {
         let Route { target, kind, .. } = route;
-        let at = target * Kind::ALL.len() + kind as usize;
+        let at = kind.lane(target);
         if self.lanes.len() <= at {
             self.lanes.resize_with(at + 1, Lane::default);
         }
@@ -265,7 +271,8 @@ impl<L> Tenant<L> {
 
     /// Submits a lane's open batch. Returns false if it must wait.
     fn send(&mut self, now: Moment, at: usize) -> bool {
-        let (kind, _) = Kind::of_lane(at);
+        let (kind, target) = Kind::of_lane(at);
+        let keeps = if kind == Kind::Script { self.call_followed_by_writes(target) } else { 0 };
         let lane = &mut self.lanes[at];
         let is_emulated = lane.open.as_ref().expect("a batch is open").is_emulated();
 
@@ -300,7 +307,7 @@ impl<L> Tenant<L> {
         } else {
             // A sequence number means nothing in another session.
             let (bound, after) = follows.flatten().unzip();
-            let ask = batch.ask(after.unwrap_or(0));
+            let ask = batch.ask(after.unwrap_or(0), keeps);
             let submission = Submission {
                 ask,
                 session: SessionKey(0),
@@ -316,6 +323,12 @@ impl<L> Tenant<L> {
         self.in_flight += 1;
         self.lanes[at].sent.push_back(batch);
         true
+    }
+
+    /// The call that a target's oldest batch of writes in flight follows; 0 = none. Scripts can
+    /// overtake that batch. If they let the shard forget the call, it would refuse the batch.
+    fn call_followed_by_writes(&self, target: usize) -> u64 {
+        self.lanes[Kind::Write.lane(target)].sent.front().map_or(0, |batch| batch.follows)
     }
 
     /// Runs the core's timers, and wakes the connections that waited for the topology.
