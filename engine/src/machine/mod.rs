@@ -285,7 +285,8 @@ pub enum View<'a> {
 impl View<'_> {
     /// A reply with rows about queues, and the cursor of their next page.
     fn queue_rows((cursor, rows): (u64, Vec<u8>)) -> View<'static> {
-        let mut body = Vec::new();
+        // The fixed part follows the rows and their padding, and must not make them move.
+        let mut body = Vec::with_capacity(rows.len() + 2 * QueueRows::FIXED);
         QueueRows { cursor, rows: &rows }.encode(&mut body);
         View::Answer { kind: QueueRows::KIND, body }
     }

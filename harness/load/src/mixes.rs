@@ -26,6 +26,8 @@ const PIPELINES_BYTES_MAX: usize = 1 << 20;
 /// clients' pipelines, in bytes.
 const DATA_BYTES_MAX: usize = 4 << 20;
 
+/// The start of the keys of a measured load.
+const PREFIX: &str = "mix";
 const SCRIPTS: [&str; 4] = [
     "for _, key in ipairs(KEYS) do if redis.call('incr', key) == 1 then redis.call('expire', key, 600) end end return 1",
     "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n",
@@ -133,10 +135,23 @@ impl Mix {
         Ok(replies)
     }
 
+    /// Stores all string keys of the load, so that its reads find values of its size.
+    pub fn fill(&self, address: SocketAddr) -> io::Result<()> {
+        let mut link = connect(address)?;
+        let mut bytes = Vec::new();
+        for number in 0..self.keys {
+            let key = format!("{PREFIX}:S:{number}");
+            encode(&["SET".into(), key, "a".repeat(self.value_bytes)], &mut bytes);
+        }
+
+        link.get_mut().write_all(&bytes)?;
+        (0..self.keys).try_for_each(|_| read_reply(&mut link, &mut Vec::new()))
+    }
+
     /// Runs the load on one thread, which serves the clients in turn, and counts the forms. Any
     /// error reply fails it.
     pub fn run(&self, address: SocketAddr, length: Duration) -> io::Result<Measured> {
-        let mut words = Words::new(self, "mix", &mut connect(address)?)?;
+        let mut words = Words::new(self, PREFIX, &mut connect(address)?)?;
         let mut clients = Vec::new();
         for _ in 0..self.clients {
             clients.push((connect(address)?, words.pipelines(), None::<(usize, Instant)>));

@@ -185,7 +185,8 @@ impl Rig {
     fn run_mix(&self, mix: &Mix, side: usize, seconds: f64) -> Result<Sample, Failure> {
         self.sampler.check_interrupt()?;
         let run = || mix.run(self.address(side), Duration::from_secs_f64(seconds));
-        self.sample(side, run)
+        mix.fill(self.address(side))
+            .and_then(|()| self.sample(side, run))
             .map_err(|why| Failure::Compared(format!("{mix} on {}: {why}", name(side))))
     }
 

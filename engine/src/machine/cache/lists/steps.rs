@@ -86,7 +86,7 @@ impl Cache {
             return Verdict::NotYet;
         }
 
-        let mut rows = Rows::new(steps.len(), self.room_for_results(registry, session));
+        let mut rows = Rows::new(steps.len(), 0, self.room_for_results(registry, session));
         let mut probes = self.prefetch_all(steps.iter().flat_map(Step::names)).into_iter();
         let mut handles = Vec::new();
         let mut group = Group::default();
@@ -153,8 +153,9 @@ impl Cache {
             }
         }
 
+        let (steps, values_bytes) = self.groups_that_fit(&steps, &handles);
         let mut reader = Reader { cache: self, registry, handles: handles.iter(), now, round: 0 };
-        let mut rows = Rows::new(steps.len(), RESULTS_BYTES_MAX);
+        let mut rows = Rows::new(steps.len(), values_bytes, RESULTS_BYTES_MAX);
         let mut group = Group::default();
         let mut rest = &handles[..];
         for steps in steps.chunk_by(|_, next| next.joins) {
@@ -168,6 +169,32 @@ impl Cache {
             }
         }
         View::queue_rows((0, rows.encoded))
+    }
+
+    /// Returns the first groups whose values may fit into one reply, and the size of those values.
+    /// So large values are neither copied for a group that is left out, nor moved as a reply grows.
+    #[inline]
+    fn groups_that_fit<'s, 'a>(
+        &self,
+        steps: &'s [Step<'a>],
+        handles: &[Handle],
+    ) -> (&'s [Step<'a>], usize) {
+        let mut bytes = 0;
+        let mut before_group = (&steps[..0], 0);
+        for (at, (step, (_, found))) in steps.iter().zip(handles).enumerate() {
+            if !step.joins {
+                before_group = (&steps[..at], bytes);
+            }
+            if let (Action::Get, Some(slot)) = (&step.action, found) {
+                bytes += self.entries[*slot].value().len();
+            }
+
+            // The first group always runs, so that it is declined if it is too large.
+            if bytes > RESULTS_BYTES_MAX && !before_group.0.is_empty() {
+                return before_group;
+            }
+        }
+        (steps, bytes)
     }
 
     /// Copies a key's entry for a script, as it is at `now` on the expiry clock.
@@ -270,9 +297,11 @@ enum Ended {
 }
 
 impl Rows {
-    fn new(steps: usize, results_bytes: usize) -> Rows {
+    /// `values_bytes` is the expected size of the values that the steps read.
+    fn new(steps: usize, values_bytes: usize, results_bytes: usize) -> Rows {
         let budget = Budget { results_bytes, work_bytes: STEPS_WORK_BYTES_MAX };
-        Rows { encoded: Vec::with_capacity(16 * steps), budget, start: 0 }
+        let capacity = 16 * steps + values_bytes.min(results_bytes);
+        Rows { encoded: Vec::with_capacity(capacity), budget, start: 0 }
     }
 
     /// Begins a group's row, and runs the group without storing its writes.
