@@ -112,14 +112,16 @@ impl BudgetChecker {
         let is_rescaled = resource == CACHE && after.modulus > before.modulus;
         let share = self.budget / before.modulus;
         let rounding = if is_rescaled { old.limit.div_ceil(share) } else { 0 };
+
+        // The cache's floor is 8/7 of its claims, which can round to one byte above their limit.
+        let floor_rounding = u64::from(resource == CACHE);
         hold!(
-            new.limit + rounding >= new.floor.min(old.limit),
+            new.limit + rounding + floor_rounding >= new.floor.min(old.limit),
             "the shard has lent what it uses of resource {resource}: {new:?}"
         );
 
-        // The cache's floor is 8/7 of its claims, which can round to one byte above their limit.
-        let excused_bytes = if resource == CACHE { excuses.timer_bytes + 1 } else { 0 };
-        if new.floor > new.limit.max(old.floor) + excused_bytes {
+        let excused_bytes = if resource == CACHE { excuses.timer_bytes } else { 0 };
+        if new.floor > new.limit.max(old.floor) + excused_bytes + floor_rounding {
             hold!(
                 resource == CACHE && excuses.reserves,
                 "the shard grows beyond its limit of resource {resource}: {new:?}"
