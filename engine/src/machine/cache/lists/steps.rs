@@ -185,7 +185,9 @@ impl Cache {
             if !step.joins {
                 before_group = (&steps[..at], bytes);
             }
-            if let (Action::Get, Some(slot)) = (&step.action, found) {
+            if matches!(step.action, Action::Get)
+                && let Some(slot) = found
+            {
                 bytes += self.entries[*slot].value().len();
             }
 
