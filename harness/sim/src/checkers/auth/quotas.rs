@@ -8,9 +8,12 @@
 //! |---|---|---|
 //! | It is asked to retry in the loop iteration in which it arrives | Free | Free |
 //! | It is asked to retry later | Refunded | Charged |
-//! | It may repeat an applied call | Free | Charged |
+//! | It may repeat an applied call | Free, and refunded if it is answered later | Charged |
 //! | The shard stops before some of its steps | Refunded | Charged |
 //! | It continues a hold | Free | Charged, even into debt |
+//!
+//! A late refund raises the upper bound even for a free attempt, because the bucket may have
+//! refilled since the charge.
 //!
 //! The lower bound is charged for every attempt while the allowance for retries may be used up.
 

@@ -73,6 +73,8 @@ pub(super) struct Received {
     /// The name of the rate quota ("requests" or "bytes") that may have been exhausted when the
     /// request arrived, if any.
     exhausted: Option<&'static str>,
+    /// True if an earlier attempt of the same call may have been proposed.
+    may_repeat: bool,
     /// The request's position in `Observed::attempts`, during the iteration of its arrival.
     attempt: Option<usize>,
 }
@@ -171,6 +173,7 @@ impl AuthChecker {
             foreign: Vec::new(),
             is_contested: false,
             exhausted: None,
+            may_repeat: false,
             attempt: None,
         };
         let is_own = |(session, principal)| {
@@ -271,6 +274,7 @@ impl Scope<'_> {
 
         let conn = asked.conn;
         let outcome = Outcome::Unanswered;
+        asked.may_repeat = may_repeat;
         let attempt = Attempt { conn, principal, cost, call, may_exceed_quota, outcome };
         asked.attempt = Some(self.engine.attempts.len());
         self.engine.attempts.push(attempt);
@@ -331,7 +335,7 @@ impl Scope<'_> {
 
         if let Some(at) = asked.attempt {
             self.engine.attempts[at].outcome = outcome;
-        } else if matches!(outcome, Outcome::OverQuota | Outcome::Retried) {
+        } else if asked.may_repeat || matches!(outcome, Outcome::OverQuota | Outcome::Retried) {
             let rates = self.engine.rates.get_mut(&asked.principal).expect("it has arrived");
             rates.on_possible_refund(asked.cost());
         }
