@@ -203,3 +203,22 @@ fn locks_stop_at_the_memory_budget_and_can_still_be_released() {
     held.pop().unwrap().release().wait().unwrap();
     held.into_iter().for_each(client::LockGuard::detach);
 }
+
+#[test]
+fn sixteen_engines_leave_a_small_node_room_for_data() {
+    let flags = ["--memory", "512MiB"];
+    let cluster = Setup::one_node().cores(16).shards(128).default_wal().flags(&flags).start();
+    let pid = cluster.pid(1).unwrap();
+    let idle = anonymous_mib(pid);
+    assert!(idle < 128, "the idle node takes {idle} MiB");
+
+    // This fills the buffers of nearly all shards' logs twice.
+    let cache = cluster.client().cache();
+    for number in 0..600 {
+        cache.put(number.to_string(), vec![7; 1_000_000]).wait().unwrap();
+        cache.delete(number.to_string()).wait().unwrap();
+    }
+
+    // A node saves memory only while it uses more than half.
+    wait::until_seen("the buffers are freed", || anonymous_mib(pid), |&mib| mib <= 256);
+}

@@ -138,6 +138,18 @@ impl Shards {
         &mut self.shards[at]
     }
 
+    /// Frees about `bytes_max` bytes at most of the logs' memory that holds no entry. That gives no
+    /// shard any work, so none is resumed.
+    pub fn shrink_logs(&mut self, bytes_max: usize) {
+        let mut freed = 0;
+        for shard in &mut self.shards {
+            freed += shard.shrink_log();
+            if freed >= bytes_max {
+                break;
+            }
+        }
+    }
+
     /// Marks every shard as due for processing, resuming any that is suspended, and returns them.
     pub fn touch_all(&mut self) -> impl Iterator<Item = &mut Shard> {
         self.touch_where(|_| true)

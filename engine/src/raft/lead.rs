@@ -408,6 +408,11 @@ impl Raft {
         }
     }
 
+    /// Frees the log's memory that holds no entry, and returns its size in bytes.
+    pub fn shrink_log(&mut self) -> usize {
+        self.log.shrink()
+    }
+
     /// Returns the size of the log in memory, if trimming would free enough to be worth its CPU
     /// cache misses.
     #[inline]

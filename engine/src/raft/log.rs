@@ -34,6 +34,8 @@ use alloc::vec::Vec;
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The maximum number of empty chunks kept for reuse.
 const CHUNKS_SPARE_MAX: usize = 1;
+/// A chunk is worth shrinking once this fraction of the chunk size is wasted.
+const WASTE_DIVISOR: usize = 16;
 
 /// The in-memory part of a group's log.
 #[cfg_attr(test, derive(Clone))]
@@ -62,6 +64,24 @@ pub struct Log {
 struct Chunk {
     bytes: Vec<u8>,
     limit: usize,
+    /// True if the buffer has held other entries, so that its unused end may be resident.
+    is_reused: bool,
+}
+
+impl Chunk {
+    /// The memory that holds no entry, in bytes, if the first `dropped` bytes are not needed.
+    fn wasted_bytes(&self, dropped: usize) -> usize {
+        let unused = if self.is_reused { self.limit - self.bytes.len() } else { 0 };
+        dropped + unused
+    }
+
+    /// Moves the entries after the first `dropped` bytes to a new buffer with the same free room.
+    fn move_entries(&mut self, dropped: usize) {
+        let limit = self.limit - dropped;
+        let mut bytes = Vec::with_capacity(limit);
+        bytes.extend_from_slice(&self.bytes[dropped..]);
+        *self = Chunk { bytes, limit, is_reused: false };
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -448,6 +468,7 @@ impl Log {
                 self.recycle_first_chunk();
             }
             if let Some(last) = self.chunks.back_mut() {
+                last.is_reused |= !last.bytes.is_empty();
                 last.bytes.clear();
             }
         }
@@ -458,6 +479,34 @@ impl Log {
         let chunk = self.chunks.pop_front().expect("a chunk is there");
         self.chunk_first = self.chunk_first.wrapping_add(1);
         self.recycle(chunk);
+    }
+
+    /// Frees memory that dropped entries have left behind, and returns its size in bytes. No more
+    /// than that is copied.
+    pub(super) fn shrink(&mut self) -> usize {
+        if self.is_open() {
+            return 0;
+        }
+
+        self.recycle_dropped_chunks();
+        let mut freed = self.spare.drain(..).map(|it| it.capacity()).sum();
+
+        // Only the first chunk can begin with dropped entries.
+        let mut dropped = self.locations.front().map_or(0, |first| first.offset);
+        for chunk in &mut self.chunks {
+            let wasted = chunk.wasted_bytes(dropped as usize);
+            let needed = chunk.bytes.len() - dropped as usize;
+            if wasted >= needed.max(self.chunk_bytes / WASTE_DIVISOR) {
+                chunk.move_entries(dropped as usize);
+                freed += wasted;
+
+                let first_chunk = self.chunk_first;
+                let moved = self.locations.iter_mut().take_while(|it| it.chunk == first_chunk);
+                moved.for_each(|it| it.offset -= dropped);
+            }
+            dropped = 0;
+        }
+        freed
     }
 
     /// Discards all entries. The new base is (`index`, `term`), with `configuration` in effect.
@@ -523,8 +572,9 @@ impl Log {
     fn add_chunk(&mut self, length: usize) {
         let limit = self.chunk_bytes.max(length);
         let spare = if limit == self.chunk_bytes { self.spare.pop() } else { None };
+        let is_reused = spare.is_some();
         let bytes = spare.unwrap_or_else(|| Vec::with_capacity(limit));
-        self.chunks.push_back(Chunk { bytes, limit });
+        self.chunks.push_back(Chunk { bytes, limit, is_reused });
     }
 
     fn recycle(&mut self, mut chunk: Chunk) {

@@ -405,6 +405,11 @@ impl Shard {
         }
     }
 
+    /// Frees the log's memory that holds no entry, and returns its size in bytes.
+    pub(crate) fn shrink_log(&mut self) -> usize {
+        self.replica.raft.shrink_log()
+    }
+
     /// Frees log memory that is not needed, and sends the shard's budget report to the meta shard's
     /// leader.
     pub(crate) fn report_budget(&mut self, step: &mut Step<'_>) {

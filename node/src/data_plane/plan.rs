@@ -36,6 +36,8 @@ pub struct Plan {
     pub cpus: Option<Vec<usize>>,
     /// The limit on the process's CPU time.
     pub cpu_limit: CpuLimit,
+    /// The node's memory budget at its start, in bytes.
+    pub memory: u64,
     /// The method of writing the WAL.
     pub writer: Writer,
     /// The journal through which the engines commit in groups, if any.

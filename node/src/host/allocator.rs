@@ -24,6 +24,9 @@ const PAGE_BYTES: usize = 4096;
 /// Below this memory budget, every freed page is purged at once. Otherwise mimalloc soon reuses it
 /// for blocks of another size, and it stays resident although few of them are in use.
 const SMALL_BUDGET_BYTES: u64 = 512 << 20;
+/// Huge pages cost each data thread about 8 MiB, so they are used only if each has this much of the
+/// memory budget.
+const HUGE_PAGES_THREAD_BYTES_MIN: u64 = 128 << 20;
 /// The interval between purges. It is long because, under load, much of the purged memory is needed
 /// again at once, and each reused page then costs a page fault.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -161,6 +164,14 @@ pub fn conserve(resident: u64, budget: u64) {
     if resident > budget / 2 {
         disable_huge_pages();
         purger.unpark();
+    }
+}
+
+/// Does without huge pages if `budget` bytes are little for this many data threads. Call it before
+/// they start.
+pub fn prepare_for_threads(threads: u32, budget: u64) {
+    if budget < u64::from(threads) * HUGE_PAGES_THREAD_BYTES_MIN {
+        disable_huge_pages();
     }
 }
 

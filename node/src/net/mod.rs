@@ -118,10 +118,16 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const _: () = assert!(CLIENT_IDLE_MAX.as_millis() > WAIT_MS_MAX as u128);
 
-/// The number and size of the receive buffers for clients.
-const CLIENT_BUFFERS: (u16, usize) = (1024, 4 << 10);
-/// The number and size of the receive buffers for peers.
-const PEER_BUFFERS: (u16, usize) = (64, 64 << 10);
+/// The size of a receive buffer for clients.
+const CLIENT_BUFFER_BYTES: usize = 4 << 10;
+/// The size of a receive buffer for peers.
+const PEER_BUFFER_BYTES: usize = 64 << 10;
+/// Each of a thread's two pools of receive buffers gets this fraction of the thread's memory.
+/// io_uring uses all buffers in turn, so a pool becomes resident as a whole.
+const BUFFER_POOL_DIVISOR: u64 = 32;
+/// The bounds on the size of such a pool.
+const BUFFER_POOL_BYTES_MIN: u64 = 1 << 20;
+const BUFFER_POOL_BYTES_MAX: u64 = 4 << 20;
 /// The id under which the ring knows the clients' receive buffers.
 const CLIENT_BUFFER_GROUP: u16 = 0;
 /// The id under which the ring knows the peers' receive buffers.
@@ -214,14 +220,25 @@ pub struct Net {
 
 impl Net {
     /// Allocates the receive buffers and starts accepting connections. `listener` must stay open.
+    /// `memory` is the thread's part of the node's memory, in bytes.
     ///
     /// # Errors
     /// When there is no memory for the buffers, or the ring is broken.
-    pub fn new(ring: &mut Ring, listener: RawFd, limits: ConnectionLimits) -> io::Result<Net> {
-        let (count, size) = CLIENT_BUFFERS;
-        let client_buffers = BufferRing::new(ring, CLIENT_BUFFER_GROUP, count, size)?;
-        let (count, size) = PEER_BUFFERS;
-        let peer_buffers = BufferRing::new(ring, PEER_BUFFER_GROUP, count, size)?;
+    pub fn new(
+        ring: &mut Ring,
+        listener: RawFd,
+        limits: ConnectionLimits,
+        memory: u64,
+    ) -> io::Result<Net> {
+        let pool_bytes =
+            (memory / BUFFER_POOL_DIVISOR).clamp(BUFFER_POOL_BYTES_MIN, BUFFER_POOL_BYTES_MAX);
+        let pool = |group, size| {
+            // A ring needs a power of two.
+            let count = 1 << (pool_bytes / size as u64).ilog2();
+            BufferRing::new(ring, group, count, size)
+        };
+        let client_buffers = pool(CLIENT_BUFFER_GROUP, CLIENT_BUFFER_BYTES)?;
+        let peer_buffers = pool(PEER_BUFFER_GROUP, PEER_BUFFER_BYTES)?;
 
         // An accept belongs to no connection, so the index in its token is unused.
         ring.accept_multi(listener, token(Op::Accept, 0))?;

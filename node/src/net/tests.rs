@@ -23,7 +23,7 @@ impl Echo {
     fn with(limits: ConnectionLimits) -> Echo {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
-        let net = Net::new(&mut ring, listener.as_raw_fd(), limits).unwrap();
+        let net = Net::new(&mut ring, listener.as_raw_fd(), limits, u64::MAX).unwrap();
         Echo { ring, net, listener, ended: Vec::new() }
     }
 

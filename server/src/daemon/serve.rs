@@ -16,6 +16,7 @@ use engine::ids::{GroupId, Index};
 use node::data_plane::repair::Repair;
 use node::data_plane::{self, DataPlane, Plan};
 use node::fatal::Fatal;
+use node::host::allocator;
 use node::io::ring::backend::{self, Chosen};
 use node::storage::data_dir::{DirError, Manifest};
 use node::storage::snapshots;
@@ -39,6 +40,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
 
     let threads = node.config.threads(node.manifest.engines);
     log_unused_cores(threads, node.config.cores);
+    allocator::prepare_for_threads(threads, node.config.memory.0);
     let cpus = choose_cpus(&node.config.pin, threads);
     let mut facts = collect_facts(&node, threads, cpus.clone(), backend::current()?, &group_commit);
 
@@ -63,6 +65,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         threads,
         cpus,
         cpu_limit: Host::of_process().cpu_limit(),
+        memory: node.config.memory.0,
         writer,
         journal: group_commit.journal,
         segment_bytes,

@@ -19,6 +19,9 @@ use alloc::vec::Vec;
 use wire::peer::NodeRoom;
 use wire::{Header, Kind};
 
+/// The unused memory of logs that one measurement frees, in bytes. It bounds the engine's pause.
+const LOG_BYTES_FREED_AT_ONCE: usize = 32 << 20;
+
 impl Engine {
     /// This engine's use of memory and disk space.
     pub fn footprint(&self) -> Footprint {
@@ -50,6 +53,7 @@ impl Engine {
         let uses_most_memory = host.resident > host.memory / 2;
         if uses_most_memory {
             self.shared.wal.shrink_buffers();
+            self.shards.shrink_logs(LOG_BYTES_FREED_AT_ONCE);
         }
         let rooms = &mut self.shared.rooms;
         let compacts_for_relief = rooms.relief.on_measured(now, &rooms.own);

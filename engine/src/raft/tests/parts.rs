@@ -117,6 +117,9 @@ fn a_log_is_a_list_of_entries_whatever_is_done_to_it() {
                 }
                 _ => {}
             }
+            if random.draw().is_multiple_of(3) {
+                log.shrink();
+            }
             reference_model.agrees(&log);
             for term in 0..last_term + 2 {
                 let mut terms = (reference_model.base.0..=any.min(reference_model.last().0)).rev();
@@ -126,6 +129,23 @@ fn a_log_is_a_list_of_entries_whatever_is_done_to_it() {
             }
         }
     }
+}
+
+#[test]
+fn shrinking_frees_what_dropped_entries_have_left_behind() {
+    let mut log = Log::new(1000);
+    let entry_of_100_bytes = |index| entry_bytes(index, 1, &[0; 100 - ENTRY_HEADER_BYTES]);
+    (1..=20).for_each(|index| log.extend(&entry_of_100_bytes(index)));
+    assert_eq!(log.shrink(), 0);
+
+    // One chunk has one entry left, and the other is reused for one entry.
+    log.drop_to(Index(19));
+    log.extend(&entry_of_100_bytes(21));
+    assert_eq!((log.shrink(), log.shrink()), (900 + 900, 0));
+
+    // An empty log keeps its last chunk.
+    log.drop_to(Index(21));
+    assert_eq!((log.shrink(), log.shrink()), (1000, 0));
 }
 
 #[test]

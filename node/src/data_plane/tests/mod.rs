@@ -136,6 +136,7 @@ impl TestCluster {
             threads,
             cpus: None,
             cpu_limit: crate::io::polling::CpuLimit::None,
+            memory: u64::MAX,
             writer: Writer::Direct,
             journal: None,
             segment_bytes: SEGMENT,

@@ -169,8 +169,10 @@ impl Worker {
             ring.pin_workers_to(cpus[thread]).map_err(ring_failed)?;
         }
 
-        let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
-            .map_err(ring_failed)?;
+        let memory = plan.memory / u64::from(plan.threads);
+        let mut net =
+            Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits, memory)
+                .map_err(ring_failed)?;
         net.set_security(plan.security.clone());
 
         let mut worker = Worker {
