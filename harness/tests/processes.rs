@@ -56,11 +56,12 @@ fn locks_keep_their_promises_when_everybody_wants_them() {
 fn a_holder_whose_session_expired_is_fenced_and_then_knows_it() {
     let cluster = Setup::one_node().shards(4).start();
     let holders = Holders::start(&cluster.servers(), cluster.data_dir()).expect("they start");
-    let seen = wait::until_seen(
+    wait::until_seen(
         "a late write and every other case have occurred",
         || holders.seen(),
         |seen| seen.late > 0 && seen.missing().is_empty(),
     );
+    let seen = holders.finish();
     println!("{}", seen.lines());
     assert_eq!(seen.violations_total, 0, "{:?}", seen.violations);
 }

@@ -217,10 +217,6 @@ impl Holders {
                         break;
                     }
                 }
-                // Holders are killed only after the results have been read, so an exit that is
-                // reported is a crash.
-                let what = format!("holder {holder} exited during the run");
-                lock(&fenced).violations.take(Err(Violation { rule: "holder-exited", what }));
             };
             std::thread::Builder::new().name("fenced".into()).spawn(serve).map_err(failed)?;
         }
@@ -228,6 +224,17 @@ impl Holders {
         let pauses = Arc::clone(&holders.pauses);
         holders.stopper = Some(std::thread::spawn(move || stop_in_turn(pids, &pauses)));
         Ok(holders)
+    }
+
+    /// Returns the final results, and kills the holders. One that has already ended is a violation.
+    pub fn finish(mut self) -> FencedReport {
+        for (holder, child) in self.children.iter_mut().enumerate() {
+            if let Ok(Some(status)) = child.try_wait() {
+                let what = format!("holder {holder} ended during the run, with {status}");
+                lock(&self.fenced).violations.take(Err(Violation { rule: "holder-exited", what }));
+            }
+        }
+        self.seen()
     }
 
     /// Returns the results so far.

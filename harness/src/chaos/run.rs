@@ -249,8 +249,7 @@ fn run_cluster(
         play::await_vanished(&mut injector, shared, &mut report)
     });
     outcome?;
-    report.take_fenced(holders.seen());
-    drop(holders);
+    report.take_fenced(holders.finish());
     report.take_near(near.end());
     report.take_topic(traffic.end());
     report.take_http(http.end());
