@@ -123,20 +123,31 @@ impl Raft {
         self.check_room(ENTRY_HEADER_BYTES, self.limits.uncommitted) == Err(Refused::Busy)
     }
 
+    /// True if the limit on uncommitted bytes has room for a client's entry with this payload size.
+    pub fn has_room(&self, payload_bytes: usize) -> bool {
+        !self.would_exceed(ENTRY_HEADER_BYTES + payload_bytes, self.limits.uncommitted)
+    }
+
     pub(super) fn check_internal_room(&self) -> Result<(), Refused> {
         self.check_room(0, self.limits.uncommitted + self.limits.uncommitted_own)
     }
 
     /// Checks that an entry of size `bytes` may be proposed: this replica leads, no leadership
     /// transfer is in progress, and the uncommitted bytes stay within `limit`.
+    fn check_room(&self, bytes: usize, limit: usize) -> Result<(), Refused> {
+        let Role::Leader(leader) = &self.role else { return Err(Refused::NotLeader) };
+        let full = self.would_exceed(bytes, limit);
+        if leader.transfer.is_some() || full { Err(Refused::Busy) } else { Ok(()) }
+    }
+
+    /// True if an entry of size `bytes` would take the uncommitted bytes beyond `limit`.
     ///
     /// The new entry's own size counts, so that a large client entry cannot use the space reserved
     /// for internal entries. If nothing is uncommitted, an entry of any size is accepted.
-    fn check_room(&self, bytes: usize, limit: usize) -> Result<(), Refused> {
-        let Role::Leader(leader) = &self.role else { return Err(Refused::NotLeader) };
+    #[inline]
+    fn would_exceed(&self, bytes: usize, limit: usize) -> bool {
         let held = self.log.bytes_after(self.commit);
-        let full = held > 0 && held + bytes as u64 > limit as u64;
-        if leader.transfer.is_some() || full { Err(Refused::Busy) } else { Ok(()) }
+        held > 0 && held + bytes as u64 > limit as u64
     }
 
     #[inline]

@@ -56,7 +56,16 @@ impl Cluster<'_> {
         };
 
         let demands = Vec::from_iter(self.machines().map(|it| it.demands([0; 3])));
-        hold!(is_true, "{refusal:?} is untrue: the shards have {demands:?}");
+        let measures = [Measure::CacheBytes, Measure::QueueBytes];
+        let accounts = measures.map(|measure| {
+            let balance = |it: &Machine| it.balance(refusal.namespace.as_bytes(), measure);
+            (self.totals.get(&account(measure)), Vec::from_iter(self.machines().map(balance)))
+        });
+        hold!(
+            is_true,
+            "{refusal:?} is untrue: the shards have {demands:?}. The namespace's totals and \
+             balances are {accounts:?}"
+        );
         Ok(())
     }
 

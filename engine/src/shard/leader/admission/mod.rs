@@ -245,9 +245,11 @@ impl Admission {
     ) -> Verdict {
         let verdict = self.refuse_if_lacking(cx, step, proposal, command, awaits_room);
 
-        // Each retry of a write that a full WAL refuses would otherwise count again, and borrow
-        // room that other shards need.
-        if verdict == Verdict::Intercepted || !step.has_room(proposal.body.len()) {
+        // Each retry of a write that a full WAL or log refuses would otherwise count again, and
+        // borrow room that other shards need.
+        let bytes = proposal.body.len();
+        let is_proposable = step.has_room(bytes) && cx.replica.raft.has_room(bytes);
+        if verdict == Verdict::Intercepted || !is_proposable {
             self.claims.clear();
         } else {
             self.explanations.note_lacking(proposal.call);
