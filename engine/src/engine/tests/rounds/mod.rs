@@ -1,5 +1,6 @@
 //! Tests of a leader's rounds of scripts. The tests stand in for the thread that runs Lua.
 
+use super::trio::Trio;
 use super::*;
 use crate::effects::{RoundId, ScriptOrder};
 use keyspace::job::{self, Job};
@@ -24,12 +25,15 @@ fn effects(seen: Seen, value: Option<&[u8]>) -> job::Effects {
     job::Effects { steps: encoded(KEY, &actions), needs_log: value.is_some() }
 }
 
+fn encode_script(sequence: u64, declared: &[u8], is_retry: u8, out: &mut Vec<u8>) {
+    let call = Call { session: SESSION, sequence, answered_below: 1 };
+    let steps = &encoded(declared, &[Action::Declare]);
+    CacheScripts { call, epoch: 0, is_retry, name: KEY, steps, sources: b"" }.encode(out);
+}
+
 impl Node {
     fn send_script(&mut self, sequence: u64, declared: &[u8], is_retry: u8) {
-        let call = Call { session: SESSION, sequence, answered_below: 1 };
-        let steps = &encoded(declared, &[Action::Declare]);
-        let request = CacheScripts { call, epoch: 0, is_retry, name: KEY, steps, sources: b"" };
-        self.send(CacheScripts::KIND, 0, |out| request.encode(out));
+        self.send(CacheScripts::KIND, 0, |out| encode_script(sequence, declared, is_retry, out));
     }
 
     /// Returns the only order that the leader has given.
@@ -174,4 +178,39 @@ fn a_round_that_never_ends_is_given_up_and_its_late_effects_are_ignored() {
 
     node.tell(round, ScriptEvent::Ended(&[effects(Seen::Absent, Some(b"late"))]));
     assert_eq!(node.value_of_key(), None);
+}
+
+fn begin_round(trio: &mut Trio, leader: usize, sequence: u64) -> RoundId {
+    trio.send(leader, CacheScripts::KIND, |out| encode_script(sequence, KEY, 0, out));
+    trio.pass(10);
+    match trio.effects[leader].scripts.pop() {
+        Some(ScriptOrder::Run(round, _)) => round,
+        other => panic!("{other:?} begins no round"),
+    }
+}
+
+#[test]
+fn a_leader_that_is_elected_again_ignores_the_effects_of_its_earlier_term() {
+    let mut trio = Trio::new(60_000);
+    let leader = trio.leader();
+    let earlier = begin_round(&mut trio, leader, 1);
+
+    for next in [trio.others(leader)[0], leader] {
+        assert_eq!(trio.transfer_leadership(next), None);
+        trio.until(1_000, |trio| trio.leads(next));
+        trio.pass(700);
+    }
+    let present = begin_round(&mut trio, leader, 2);
+
+    for (round, value) in [(earlier, &b"late"[..]), (present, b"timely")] {
+        let ended = [effects(Seen::Absent, Some(value))];
+        let input = Input::Script(round, ScriptEvent::Ended(&ended));
+        trio.engines[leader].on(trio.now, input, &mut trio.effects[leader]);
+        trio.pass(50);
+    }
+
+    trio.send(leader, CacheGet::KIND, |out| CacheGet { key: KEY }.encode(out));
+    trio.pass(50);
+    let (_, answer) = trio.answers.pop().unwrap();
+    assert_eq!(Value::decode(&answer.body).unwrap().value, b"timely");
 }
