@@ -198,7 +198,9 @@ fn a_leader_that_is_elected_again_ignores_the_effects_of_its_earlier_term() {
     for next in [trio.others(leader)[0], leader] {
         assert_eq!(trio.transfer_leadership(next), None);
         trio.until(1_000, |trio| trio.leads(next));
-        trio.pass(700);
+
+        // A shard accepts one such transfer a second.
+        trio.pass(1_500);
     }
     let present = begin_round(&mut trio, leader, 2);
 
