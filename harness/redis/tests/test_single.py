@@ -53,7 +53,7 @@ def test_ten_thousand_keys_are_written_read_and_deleted_at_once(raw):
 
 def test_a_transaction_may_write_many_megabytes(raw):
     value = b"x" * (MIB - 100)
-    # Unoptimized nodes on a busy machine cannot stage much more before the transaction times out.
+    # Unoptimized nodes on a busy machine can answer a much larger transaction with TRYAGAIN.
     assert raw.transaction(*[("SET", n, value) for n in range(8)], ("STRLEN", 7)) == ["+OK"] * 8 + [len(value)]
     assert raw("DBSIZE") == 8
 
