@@ -27,9 +27,13 @@ fn one_tenants_http_buffers_leave_room_for_the_others() {
     for (filler, line, body) in [(unfinished, put, value.as_str()), (unread, get, "")] {
         let mut open = Vec::new();
         wait::until("the greedy tenant is refused", || {
-            let mut http = secure.http(1, &greedy);
-            let _refused = http.write(filler.as_bytes());
-            open.push(http);
+            // About 50 connections reach the limit, and the node closes each after 20 seconds. They
+            // are opened in batches, because the request that follows can be slow.
+            for _ in 0..16 {
+                let mut http = secure.http(1, &greedy);
+                let _refused = http.write(filler.as_bytes());
+                open.push(http);
+            }
             secure.http(1, &greedy).ask(line, body.as_bytes()).is_ok_and(|it| it.status == 429)
         });
         for credentials in [&other, secure.admin()] {
