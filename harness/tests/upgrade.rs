@@ -4,10 +4,14 @@ use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
 use engine::level::Level;
 use fixture::{Nodes, Setup, program};
+use harness::chaos::redis::RedisClients;
+use harness::cluster::Servers;
+use harness::cluster::resp::{Reply, Resp};
 use std::path::PathBuf;
+use wait::TIMEOUT;
 
 const SHARDS: u32 = 4;
-/// The environment variable that names the older server binary for the ignored upgrade test.
+/// The environment variable that names the older server binary for the ignored upgrade tests.
 const OLDER: &str = "TERCET_OLDER";
 
 #[test]
@@ -36,8 +40,7 @@ fn the_level_rises_once_no_node_caps_it_and_a_capped_node_is_then_refused() {
 #[test]
 #[ignore = "make upgrade builds the older version that it needs"]
 fn an_older_version_is_rolled_to_this_one_under_load() {
-    let older = std::env::var_os(OLDER).map(PathBuf::from);
-    let older = older.unwrap_or_else(|| panic!("{OLDER} names the older tercetd"));
+    let older = older_server();
     let mut cluster = Setup::failover(3).shards(SHARDS).version(&older).start();
     let client = cluster.client();
     let written_keys = WrittenKeys::put_many(&client, 200);
@@ -91,6 +94,77 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the others go on");
     written_keys.assert_present(&client);
+}
+
+#[test]
+#[ignore = "make upgrade builds the older version that it needs"]
+fn the_redis_port_serves_throughout_an_upgrade_in_the_spread_layout() {
+    upgrade_under_redis_load(&[]);
+}
+
+#[test]
+#[ignore = "make upgrade builds the older version that it needs"]
+fn the_redis_port_serves_throughout_an_upgrade_in_the_single_layout() {
+    upgrade_under_redis_load(&["--resp-layout", "single"]);
+}
+
+fn upgrade_under_redis_load(flags: &[&str]) {
+    let setup = Setup::failover(3).shards(SHARDS).redis().flags(flags);
+    let mut cluster = setup.version(&older_server()).start();
+    let addresses = cluster.nodes().iter().filter_map(|node| node.resp).collect();
+    let clients = RedisClients::start(&Servers { addresses, ..cluster.servers() }, 1);
+    assert_every_port_serves(&cluster);
+
+    cluster.serve_with(program("tercetd"));
+    for node in 1..=3 {
+        cluster.stop_node(node).expect("a node stops");
+        cluster.restart(node, &[]).expect("it starts with this version");
+
+        // The ports of both versions must work with leaders of both versions.
+        for leader in 1..=3 {
+            give_all_shards_to(&cluster, leader);
+            assert_every_port_serves(&cluster);
+        }
+    }
+    cluster.await_level(Level::NEWEST.0);
+    assert_every_port_serves(&cluster);
+
+    let report = clients.end();
+    println!("{}", report.lines());
+    assert!(report.violations_total == 0 && report.failures.is_empty(), "{report:?}");
+}
+
+fn give_all_shards_to(cluster: &Nodes, leader: u32) {
+    for shard in 0..SHARDS {
+        let line = format!("cluster transfer-leader {shard} {leader}");
+        let run = || cluster.tool().args(line.split(' ')).output().expect("it starts");
+        wait::until_seen(&line, run, |done| done.status.success());
+    }
+}
+
+/// Asserts that scripts and transactions succeed on each node, and take effect once.
+fn assert_every_port_serves(cluster: &Nodes) {
+    const SCRIPT: &str = "return redis.call('INCR', KEYS[1]) + 1";
+    for node in cluster.nodes() {
+        let address = node.resp.expect("it has a Redis port");
+        let mut redis = Resp::connect(address, cluster.credentials(), TIMEOUT).expect("it listens");
+        let mut call = |command: &[&str]| redis.call(command).expect("it answers");
+        let ok = Reply::Text("OK".into());
+        wait::until_seen("the port serves", || call(&["SET", "count", "0"]), |it| *it == ok);
+
+        for round in 1..=20 {
+            assert_eq!(call(&["EVAL", SCRIPT, "1", "count"]), Reply::Integer(2 * round));
+            call(&["WATCH", "count"]);
+            call(&["MULTI"]);
+            call(&["INCR", "count"]);
+            assert_eq!(call(&["EXEC"]), Reply::Array(vec![Reply::Integer(2 * round)]));
+        }
+    }
+}
+
+fn older_server() -> PathBuf {
+    let path = std::env::var_os(OLDER).unwrap_or_else(|| panic!("{OLDER} names the older tercetd"));
+    PathBuf::from(path)
 }
 
 /// The cluster's feature level as each node knows it.

@@ -1,4 +1,4 @@
-//! A minimal client for a node's Redis port: one RESP2 connection, and no array replies.
+//! A minimal client for a node's Redis port: one RESP2 connection.
 
 use super::{Credentials, Socket};
 use std::io::{self, BufRead, BufReader, Write};
@@ -18,6 +18,8 @@ pub enum Reply {
     Text(String),
     /// An integer.
     Integer(i64),
+    /// An array of replies.
+    Array(Vec<Reply>),
     /// The null reply.
     Nil,
     /// An error, starting with its code.
@@ -72,7 +74,11 @@ fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
         ("+", text) => Reply::Text(text.into()),
         ("-", text) => Reply::Error(text.into()),
         (":", number) => Reply::Integer(number.parse().map_err(|_| malformed())?),
-        ("$", "-1") => Reply::Nil,
+        ("$" | "*", "-1") => Reply::Nil,
+        ("*", count) => {
+            let count = count.parse::<u32>().map_err(|_| malformed())?;
+            Reply::Array((0..count).map(|_| read_reply(input)).collect::<io::Result<_>>()?)
+        }
         ("$", length) => {
             let length = length.parse::<u32>().map_err(|_| malformed())? as usize;
             let mut bytes = vec![0; length + 2];
