@@ -6,13 +6,14 @@
 //! - The checksum is verified before the text is parsed. The `format` key is checked before any
 //!   other key.
 //! - A manifest with an unknown key is rejected as damaged.
-//! - While the cluster is at the oldest feature level, the manifest is written in `FORMAT_OLDEST`,
-//!   so that an older release can still read it after a rollback.
+//! - The manifest is written in the format of the cluster's feature level, so that an older release
+//!   can still read it after a rollback.
 //! - The format rises with that of the node list. An older release would otherwise report the
 //!   manifest as damaged.
 
 use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
+use engine::level::Level;
 use engine::machine::meta::Meta;
 use node::storage::data_dir::{Codec, DecodeError, FORMAT, Manifest, unhex, unhex_all};
 use node::storage::wal::Writer;
@@ -21,11 +22,9 @@ use serde::{Deserialize, Serialize};
 /// The manifest's encoder and decoder, which the server uses for every data directory.
 pub const CODEC: Codec = Codec { encode: print, decode: parse };
 
-/// The manifest format version that is written while the cluster is at the oldest feature level.
-const FORMAT_OLDEST: u32 = 2;
-/// The format that is written below [`Level::LENDING`](engine::level::Level::LENDING), which
-/// changes the node list.
-const FORMAT_LEVELS: u32 = 3;
+/// The formats that are written, each with the feature level that introduced it.
+const FORMATS: [(Level, u32); 4] =
+    [(Level::OLDEST, 2), (Level::STORED_LEVEL, 3), (Level::LENDING, 4), (Level::TOTALS, FORMAT)];
 const CHECKSUM: &str = "checksum = ";
 
 /// The manifest's TOML representation.
@@ -100,16 +99,6 @@ impl Form {
     }
 }
 
-/// Returns the oldest format that the cluster's feature level allows, so that an older release can
-/// read the file after a rollback.
-fn oldest_format_for(manifest: &Manifest) -> u32 {
-    match manifest.known_nodes().map(|nodes| nodes.level()) {
-        Some(level) if level.rules().lending => FORMAT,
-        Some(level) if level.rules().stored_level => FORMAT_LEVELS,
-        _ => FORMAT_OLDEST,
-    }
-}
-
 /// Encodes a manifest, and appends its checksum.
 fn print(manifest: &Manifest) -> String {
     let initial_member = |member: &InitialMember| InitialMemberForm {
@@ -118,8 +107,9 @@ fn print(manifest: &Manifest) -> String {
         address: member.address.clone(),
     };
 
+    let level = manifest.known_nodes().map_or(Level::OLDEST, |nodes| nodes.level());
     let form = Form {
-        format: oldest_format_for(manifest),
+        format: level.newest_of(&FORMATS),
         cluster: manifest.cluster.to_string(),
         node: manifest.node.0,
         incarnation: manifest.incarnation.to_string(),

@@ -130,9 +130,9 @@ fn every_refusal_is_one_line_with_a_number() {
     let e = dir.read(NodeId(3)).unwrap_err().to_string();
     assert!(e.starts_with("E114 ") && e.contains("node 2") && e.contains("as 3"), "{e}");
 
-    write_text(dir.path(), "format = 5\nshape = \"unknown\"");
+    write_text(dir.path(), "format = 6\nshape = \"unknown\"");
     let e = dir.read(NodeId(2)).unwrap_err().to_string();
-    assert!(e.starts_with("E113 ") && e.contains("format 5") && !e.contains('\n'), "{e}");
+    assert!(e.starts_with("E113 ") && e.contains("format 6") && !e.contains('\n'), "{e}");
 
     write_text(dir.path(), "format = 1\nnode = 2");
     let e = dir.read(NodeId(2)).unwrap_err().to_string();
@@ -202,4 +202,27 @@ fn a_manifest_of_level_21_is_read_and_written_in_format_4() {
     let golden = include_str!("format-4.txt");
     let Ok(manifest) = parse(golden) else { panic!("it is not read") };
     assert_eq!(print(&manifest), golden);
+}
+
+/// A release reports a node list of an unknown version as damage, unless the format is unknown too.
+#[test]
+fn the_format_rises_with_the_version_of_the_node_list() {
+    let mut meta = Meta::restore(&nodes()).unwrap();
+    let versions_at = |level| {
+        meta.apply(engine::entry::kind::LEVEL, &Level(level).encode());
+        assert_eq!(meta.level(), Level(level));
+        let mut nodes = Vec::new();
+        meta.snapshot(&mut nodes);
+
+        // The version follows the magic.
+        let list_version = nodes[4..8].to_vec();
+        let written: toml::Table = print(&Manifest { nodes, ..manifest() }).parse().unwrap();
+        (list_version, written["format"].as_integer())
+    };
+
+    // The formats up to level 23 are released.
+    let versions = Vec::from_iter((23..=Level::NEWEST.0).map(versions_at));
+    for [older, newer] in versions.array_windows() {
+        assert!(older.0 == newer.0 || older.1 < newer.1, "{older:?} and {newer:?}");
+    }
 }

@@ -48,7 +48,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The newest data directory format that this build reads.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 /// The largest manifest that is read, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 const MANIFEST: &str = "MANIFEST";
