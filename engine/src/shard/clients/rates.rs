@@ -267,21 +267,21 @@ impl Rates {
         if class == Class::Ordinary {
             self.quota.check(now)?;
         }
+        Ok(self.admit_in_debt(now, charge))
+    }
+
+    /// Charges a request even if the quota is used up. The principal's later requests wait for the
+    /// debt, unless this one is refunded.
+    pub(super) fn admit_in_debt(&mut self, now: Time, charge: Charge) -> Admitted {
         self.quota.take(now, charge);
 
         let flags = self.reply_flags();
-        Ok(match charge.requests {
+        match charge.requests {
             0 => Admitted::with(flags.and(CallerFlags::REFUNDABLE).and(CallerFlags::RESERVED)),
             1 => Admitted::with(flags.and(CallerFlags::REFUNDABLE)),
             // A list becomes refundable when its connection has recorded its length.
             requests => Admitted { flags, list_requests: Some(requests) },
-        })
-    }
-
-    /// Charges a request that may not be refused. The principal's later requests wait for the debt.
-    pub(super) fn admit_in_debt(&mut self, now: Time, charge: Charge) -> Admitted {
-        self.quota.take(now, charge);
-        Admitted::with(self.reply_flags())
+        }
     }
 
     /// The flag that has a reply's size charged, if bytes are limited.
@@ -508,6 +508,18 @@ mod tests {
         assert_eq!(count(&[&b"a"[..]; 3]), 1);
         assert_eq!(count(&[&b"a"[..]; 300]), 100);
         assert_eq!(count(&[b"a", b"b", b"c"]), 3);
+    }
+
+    #[test]
+    fn a_retried_request_that_was_admitted_in_debt_leaves_no_debt() {
+        let mut rates = Rates::new(&Quota { requests_per_second: 10, ..Quota::default() });
+        assert_eq!(burst(&mut rates, START, Class::Ordinary), 10);
+        for _ in 0..20 {
+            let admitted = rates.admit_in_debt(START, ONE);
+            rates.on_reply(START, &reply(admitted, Some(Code::Busy)));
+        }
+
+        assert_eq!(burst(&mut rates, Time(START.0 + SECOND_NS), Class::Ordinary), 10);
     }
 
     #[test]
