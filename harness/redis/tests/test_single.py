@@ -107,6 +107,13 @@ def test_a_flush_is_atomic(cluster, raw):
             assert raw.pipeline(("DBSIZE",), ("KEYS", "*")) == [0, []]
 
 
+def test_freeing_a_flushed_key_does_not_fail_a_later_watch(raw):
+    for first in range(0, 30_000, 10_000):
+        assert raw("MSET", *(word for n in range(first, first + 10_000) for word in (n, 1))) == "+OK"
+    assert raw.pipeline(("SET", "watched", 1), ("FLUSHDB",), ("WATCH", "watched")) == ["+OK"] * 3
+    assert raw.transaction(("SET", "watched", 2)) == ["+OK"]
+
+
 def test_the_size_of_a_database_leaves_out_names_of_the_other_layout(cluster, raw):
     names = [f"/v1/cache/redis0/native{n}" for n in range(12)]
     for name in names:

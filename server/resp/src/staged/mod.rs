@@ -22,10 +22,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use wire::auth::{PrincipalId, Rights};
 use wire::cache::ops::NO_EXPIRY;
-use wire::cache::read_changes;
 use wire::cache::redis::Epoch;
 use wire::cache::steps::results::{Row, Status};
 use wire::cache::steps::{Action, NEVER, Step};
+use wire::cache::{ChangeKind, read_changes};
 use wire::layout::Layout;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 use wire::message::{CacheRequest, CacheWatch};
@@ -316,7 +316,7 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
     }
 
     /// True unless the shard's recent changes show that a key was not written after mark `from`, up
-    /// to mark `to`.
+    /// to mark `to`. A removal alone only frees an entry that was flushed or expired before.
     async fn may_have_changed(&self, name: &[u8], from: u64, to: u64) -> Result<bool, Fault> {
         let mut cursor = from + 1;
         while cursor <= to {
@@ -330,7 +330,11 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
             // The read also returns the changes of longer keys. If its cursor does not advance,
             // `to` is a position in another shard.
             let changes = read_changes(&rows).map_err(|_| Fault::unreadable())?;
-            if changes.iter().any(|change| change.key == name) || next <= cursor {
+            let removals = [ChangeKind::Deleted, ChangeKind::Expired, ChangeKind::Evicted];
+            let is_written = changes
+                .iter()
+                .any(|change| change.key == name && !removals.contains(&change.became));
+            if is_written || next <= cursor {
                 return Ok(true);
             }
             cursor = next;
