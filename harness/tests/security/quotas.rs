@@ -7,6 +7,7 @@ use client::usage::{Entry, Resource, Scope};
 use fixture::Setup;
 use harness::cluster::Credentials;
 use harness::cluster::ask::Ask;
+use harness::cluster::resp::{Reply, Resp};
 use harness::load::flood;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -107,6 +108,31 @@ fn a_quota_of_requests_limits_only_its_tenant() {
         flood.served > 0 && (flood.served as f64) < most && flood.refused > flood.served,
         "{flood:?}"
     );
+}
+
+#[test]
+fn a_quota_of_requests_cuts_off_no_redis_command_on_many_tags() {
+    let secure = &Secure::start(Setup::one_node().redis());
+    let quota = Quota { requests_per_second: 100, ..Quota::default() };
+    let limited = secure.principal("limited", &everything_under("redis0/"), quota);
+    let [mut limited, mut admin] = [&limited, secure.admin()].map(|credentials| {
+        let address = secure.cluster.nodes()[0].resp.expect("it has a Redis port");
+        let mut redis = Resp::connect(address, credentials, wait::TIMEOUT).expect("it listens");
+        redis.call(&["AUTH", credentials.token()]).expect("it answers");
+        redis
+    });
+
+    // Each command needs the quota of 12 seconds, which is far beyond its deadline.
+    let keys = Vec::from_iter((0..1_200).map(|number| number.to_string()));
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), "value"]);
+    let set_all = Vec::from_iter(["MSET"].into_iter().chain(pairs));
+    for (command, size) in [(&set_all[..], 1_200), (&["FLUSHDB"], 0)] {
+        let mut call = |command: &[&str]| limited.call(command).expect("it answers");
+        wait::until("the debt is paid", || call(&["GET", "absent"]) == Reply::Nil);
+
+        assert_eq!(call(command), Reply::Text("OK".into()));
+        assert_eq!(admin.call(&["DBSIZE"]).expect("it answers"), Reply::Integer(size));
+    }
 }
 
 #[test]

@@ -118,6 +118,15 @@ pub fn is_unavailable(reply: &Reply) -> bool {
     cause.is_some_and(|it| it.starts_with(b"TIMEOUT") || it.starts_with(b"TRYAGAIN"))
 }
 
+/// True if a request timed out without effect, because its principal stayed at a rate quota.
+pub fn is_at_rate_quota(reply: &Reply) -> bool {
+    // A node's refusal differs from other `busy` errors only in its text.
+    const CAUSES: [&str; 2] =
+        ["at the quota of requests a second", "at the quota of bytes a second"];
+    let text = String::from_utf8_lossy(reply.error_text().unwrap_or_default());
+    text.starts_with("TRYAGAIN") && CAUSES.iter().any(|cause| text.contains(cause))
+}
+
 fn starts_with(reply: &Reply, start: &[u8]) -> bool {
     reply.error_text().is_some_and(|text| text.starts_with(start))
 }

@@ -49,10 +49,13 @@ pub async fn run(
         }
     }
 
+    let is_flush = matches!(command, Keyspace::Flush | Keyspace::FlushAll);
     let reply = run_unchecked(store, database, command).await?;
     // A listing carries no epoch, so it would miss keys if a conversion had begun meanwhile.
     if has_epochs {
-        let usage = store.cluster().await?.usage(1, 1 << database).await?;
+        let cluster = store.cluster().await?;
+        let read = async || Ok(cluster.usage(1, 1 << database).await?);
+        let usage = outlast_quota(is_flush, read).await?;
         if usage.iter().any(|(shards_epoch, _)| *shards_epoch > epoch) {
             return Err(errors::CONVERTING);
         }
@@ -93,11 +96,15 @@ pub async fn delete(
     let mut rest = Some(list(store, prefix).await?);
     let mut has_deleted = false;
     let error = loop {
-        let mut keys = match next_page(&mut rest).await {
-            Ok(Some(keys)) => keys,
-            Ok(None) => return Ok(Reply::OK),
+        let Some(list) = rest else { return Ok(Reply::OK) };
+        let read = async || list.clone().page().await.map_err(failure::of);
+        let page = match outlast_quota(has_deleted, read).await {
+            Ok(page) => page,
             Err(error) => break error,
         };
+        rest = page.rest;
+
+        let mut keys = Vec::from_iter(page.lines.into_iter().map(|line| line.key));
         keys.retain(|key| selects(key));
 
         let deletion = store.delete(keys).await?;
@@ -109,6 +116,20 @@ pub async fn delete(
 
     let is_partial = has_deleted && !errors::is_timeout(&error);
     Err(if is_partial { errors::in_part(&error) } else { error })
+}
+
+/// Sends a request. If its command `has_started` to write, it is repeated for as long as a rate
+/// quota refuses it, so that the command is not left half done.
+async fn outlast_quota<T>(
+    has_started: bool,
+    send: impl AsyncFn() -> Result<T, Reply>,
+) -> Result<T, Reply> {
+    loop {
+        match send().await {
+            Err(error) if has_started && errors::is_at_rate_quota(&error) => {}
+            result => return result,
+        }
+    }
 }
 
 async fn keys(store: &Store, prefix: &[u8], pattern: &Pattern) -> Result<Reply, Reply> {

@@ -9,7 +9,7 @@ use client::Cache;
 use client::gateway::Delegate;
 use front::View;
 use resp::staged::Support;
-use resp::{Fault, Reply, Shards};
+use resp::{Fault, Reply, Shards, errors};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -76,36 +76,42 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes stored keys, with concurrent requests.
+    /// Deletes stored keys, with concurrent requests. A rate quota only slows that.
     pub async fn delete(&self, mut names: Vec<Vec<u8>>) -> Result<Deletion, Reply> {
         let Cluster(delegate) = self.cluster().await?;
         let epoch = (self.view.support >= Support::Holds).then_some(self.view.epoch);
         let mut deletion = Deletion { has_effect: false, error: None };
 
-        for reroutes in 0.. {
+        let mut reroutes = 0;
+        loop {
             let lists = lists_by_shard(&delegate, std::mem::take(&mut names));
             let send =
                 |list: &Vec<Vec<u8>>| delegate.apply_explained(epoch, &list[0], &deletions(list));
             let calls = Vec::from_iter(lists.iter().map(send));
 
+            let mut is_rerouted = false;
             for (list, call) in lists.into_iter().zip(calls) {
-                match call.await {
-                    Ok(_) => deletion.has_effect = true,
-                    Err(error)
-                        if error.code() == Some(Code::BatchApart) && reroutes < REROUTES_MAX =>
-                    {
-                        names.extend(list);
-                    }
-                    Err(_) if deletion.error.as_ref().is_some_and(resp::errors::is_timeout) => {}
-                    Err(error) => deletion.error = Some(failure::of(error)),
+                let Err(error) = call.await else {
+                    deletion.has_effect = true;
+                    continue;
+                };
+
+                let is_apart = error.code() == Some(Code::BatchApart) && reroutes < REROUTES_MAX;
+                is_rerouted |= is_apart;
+                let error = failure::of(error);
+                if is_apart || errors::is_at_rate_quota(&error) {
+                    names.extend(list);
+                } else if !deletion.error.as_ref().is_some_and(errors::is_timeout) {
+                    deletion.error = Some(error);
                 }
             }
             if names.is_empty() {
-                break;
+                return Ok(deletion);
             }
+
+            reroutes += u32::from(is_rerouted);
             sleep(REROUTE_PAUSE).await;
         }
-        Ok(deletion)
     }
 }
 

@@ -21,7 +21,7 @@ use wire::cache::steps::{put_value, values};
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of watched keys.
 const WATCHED_MAX: usize = 10_000;
-const KEYSPACE_FIRST: &str = "EXECABORT KEYS, SCAN, DBSIZE and the flushes are not atomic, so in a transaction they must follow all commands on keys";
+const KEYSPACE_FIRST: &str = "EXECABORT KEYS, SCAN, DBSIZE and the flushes run after the rest of a transaction, so they must follow all commands on keys";
 
 /// The commands queued since `MULTI`.
 #[derive(Default)]

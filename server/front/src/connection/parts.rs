@@ -444,6 +444,34 @@ impl<G: Guest> Connection<G> {
         self.parts.put_back(member.number, Part { is_resent: true, ..member.part }, steps.to_vec());
     }
 
+    /// Gives more time to a part that has timed out without effect, if the connection has a command
+    /// that would otherwise be done only in part. It must have waited for a rate quota, or for
+    /// parts that have succeeded. Returns true if the part should be sent again.
+    #[cold]
+    pub(super) fn extend_deadline(&mut self, now: Moment, part: &Part, error: &Reply) -> bool {
+        let has_timed_out = errors::is_unavailable(error) && now >= part.since + TIMED_OUT_AFTER;
+        if !has_timed_out || !self.has_started_command() {
+            return false;
+        }
+
+        if errors::is_at_rate_quota(error) {
+            self.parts.progressed_at = now;
+        }
+        now < self.parts.progressed_at + TIMED_OUT_AFTER
+    }
+
+    /// True if a pending command has several parts, of which one has succeeded.
+    fn has_started_command(&self) -> bool {
+        let mut start = 0;
+        self.pending.iter().any(|command| {
+            let positions = start..start + command.parts as usize;
+            start = positions.end;
+
+            let mut states = self.parts.states.range(positions);
+            command.parts > 1 && states.any(|state| matches!(state, State::Finished(Ok(_))))
+        })
+    }
+
     /// Fails the command that waited for a tenant whose client has ended.
     pub(super) fn on_tenant_lost(&mut self, now: Moment, error: &Reply) {
         if self.parts.unsent == 0 {

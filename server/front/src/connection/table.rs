@@ -162,6 +162,11 @@ impl<G: Guest> Recipients for Connections<G> {
         self.note_change(id);
     }
 
+    fn should_repeat(&mut self, now: Moment, member: &Member, error: &Reply) -> bool {
+        let connection = self.get(member.connection);
+        connection.is_some_and(|it| it.extend_deadline(now, &member.part, error))
+    }
+
     fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]) {
         if let Some(connection) = self.wake(member.connection) {
             connection.on_returned(target, member, steps);

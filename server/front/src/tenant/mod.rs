@@ -84,6 +84,9 @@ pub(crate) trait Recipients {
         result: Result<&[u8], Reply>,
     );
 
+    /// True if a part that has failed without effect should be sent again.
+    fn should_repeat(&mut self, now: Moment, member: &Member, error: &Reply) -> bool;
+
     /// Takes back a part that has had no effect, to send it again.
     fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]);
 

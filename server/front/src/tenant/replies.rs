@@ -306,8 +306,15 @@ fn fail(
 ) {
     let (_, target) = Kind::of_lane(lane);
     for (member, bytes, steps) in batch.drain() {
+        // An emulation may have taken the steps.
+        let has_steps = steps.len() == bytes;
         match failure {
             Failure::Repeats => connections.on_returned(target, member, steps),
+            Failure::Refused(error)
+                if has_steps && connections.should_repeat(now, &member, error) =>
+            {
+                connections.on_returned(target, member, steps);
+            }
             Failure::Refused(error) | Failure::Unknown(error) => {
                 connections.on_result(now, target, &member, (bytes, steps), Err(error.clone()));
             }
