@@ -100,6 +100,11 @@ impl Machine {
         !self.cache.holds.is_empty()
     }
 
+    /// True if a namespace's existing keys are still moving to its own pool.
+    pub fn is_adopting(&self) -> bool {
+        self.cache.is_adopting()
+    }
+
     /// The number of leases: owners that gateways create for callers without a session.
     pub fn leases(&self) -> usize {
         self.registry.leases()

@@ -87,7 +87,7 @@ struct Scanned {
 
 impl Cache {
     /// True if some namespace still has entries to move from the common pool into its own pool.
-    pub(super) fn is_adopting(&self) -> bool {
+    pub(in crate::machine) fn is_adopting(&self) -> bool {
         self.pools.iter().any(|pool| pool.adopts)
     }
 

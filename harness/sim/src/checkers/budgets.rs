@@ -30,6 +30,9 @@ const BUDGETS: [Kind; 2] = [CacheConfigure::KIND, CacheSetAutoEviction::KIND];
 struct Claims {
     /// True if a transaction is staged. Any later entry may apply a part of it.
     has_holds: bool,
+    /// True if a namespace's new policy does not cover all its keys yet. An overwrite then adopts
+    /// its key.
+    is_adopting: bool,
     /// The number of namespaces whose first key would claim their budget.
     unclaimed_budgets: usize,
     /// The bytes that are charged for the TTLs of unevictable keys.
@@ -82,6 +85,7 @@ impl BudgetChecker {
         let machine = model.shadow();
         let after = Claims {
             has_holds: machine.has_holds(),
+            is_adopting: machine.is_adopting(),
             unclaimed_budgets: machine.unclaimed_budgets(),
             timer_bytes: machine.pinned_timer_bytes(),
         };
@@ -90,6 +94,7 @@ impl BudgetChecker {
         let reserves = RESERVATIONS.contains(&entry.header.kind)
             || (BUDGETS.contains(&entry.header.kind) && !machine.rules().reserved_budgets)
             || before.has_holds
+            || before.is_adopting
             || after.unclaimed_budgets < before.unclaimed_budgets;
         let added = after.timer_bytes.saturating_sub(before.timer_bytes);
         // The floor includes the common pool's eighth.
