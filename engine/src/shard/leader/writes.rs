@@ -375,10 +375,12 @@ impl Leader {
                 continue;
             }
 
+            let needs_decision =
+                awaited == Awaited::Loan || self.base.stage.was_overtaken_by_grant(&staged);
             let cx = &mut self.base.with(replica);
-            let verdict = match awaited {
-                Awaited::Loan => self.admission.admit_after_wait(cx, step, proposal, command),
-                _ => Verdict::Admitted,
+            let verdict = match needs_decision {
+                true => self.admission.admit_after_wait(cx, step, proposal, command),
+                false => Verdict::Admitted,
             };
             let proposal = match verdict {
                 Verdict::Admitted => proposal,

@@ -143,7 +143,8 @@ impl Admission {
         self.inspect(cx, step, proposal, command)
     }
 
-    /// Decides on a write whose wait for room has ended. It does not wait again.
+    /// Decides on a write whose wait for room has ended, or whose limits have changed while it
+    /// waited for something else. It does not wait again.
     #[cold]
     pub fn admit_after_wait(
         &mut self,

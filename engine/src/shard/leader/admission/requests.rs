@@ -324,6 +324,7 @@ impl Admission {
             // A denial says nothing about a lower limit.
             self.requests.denied.clear();
             self.requests.proposed = Some((index, grant));
+            cx.base.stage.on_grant();
             self.credit = 0;
             self.until_review = 0;
             self.send_due_report(cx, step);

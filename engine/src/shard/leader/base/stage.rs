@@ -86,17 +86,19 @@ pub struct Staged {
     call: CallId,
     deadline: Time,
     body: Box<[u8]>,
+    /// The value of [`Stage::grants`] when the write was staged.
+    grants: u64,
 }
 
 impl Staged {
-    fn of(request: &Proposal<'_>) -> Staged {
+    fn of(request: &Proposal<'_>, grants: u64) -> Staged {
         let Proposal { caller, sender, kind, level, call, deadline, body } = *request;
-        Staged { caller, sender, kind, level, call, deadline, body: body.into() }
+        Staged { caller, sender, kind, level, call, deadline, body: body.into(), grants }
     }
 
     /// Borrows the write as a proposal.
     pub fn proposal(&self) -> Proposal<'_> {
-        let Staged { caller, sender, kind, level, call, deadline, ref body } = *self;
+        let Staged { caller, sender, kind, level, call, deadline, ref body, .. } = *self;
         Proposal { caller, sender, kind, level, call, deadline, body }
     }
 }
@@ -116,6 +118,8 @@ pub struct Stage {
     next_ticket: u64,
     /// The total size of the staged writes' bodies, in bytes.
     bytes: usize,
+    /// The number of grants of new limits that the leader has proposed.
+    grants: u64,
 }
 
 impl Stage {
@@ -130,6 +134,17 @@ impl Stage {
         let first = self.waiting.keys().next();
         let do_all_linger = first.is_none_or(|(awaited, _)| *awaited == Awaited::NextWrite);
         do_all_linger && self.waiting.len() < LINGERING_MAX
+    }
+
+    /// Notes that the leader has proposed a grant, which is applied before any staged write.
+    pub fn on_grant(&mut self) {
+        self.grants += 1;
+    }
+
+    /// True if a grant has overtaken a write, so that the room for which it was admitted may be
+    /// gone.
+    pub fn was_overtaken_by_grant(&self, staged: &Staged) -> bool {
+        staged.grants < self.grants
     }
 
     /// The earliest deadline of a staged write.
@@ -169,7 +184,7 @@ impl Stage {
         if request.deadline < Time::MAX {
             self.deadlines.insert((request.deadline, awaited, ticket));
         }
-        let before = self.waiting.insert((awaited, ticket), Staged::of(request));
+        let before = self.waiting.insert((awaited, ticket), Staged::of(request, self.grants));
         assert!(before.is_none(), "each ticket is given once");
         Ok(())
     }
