@@ -3,7 +3,9 @@
 import contextlib
 import itertools
 import socket
+import ssl
 import threading
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
@@ -11,6 +13,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from docs.examples.raw_client import shard_of
+from harness.compat.tools.nodes import wait_for
+from harness.redis.cluster import token_of
 
 SHARDS = 3
 MIB = 1 << 20
@@ -75,12 +79,18 @@ class Raw:
         return self
 
     def __exit__(self, *_):
+        self.close()
+
+    def close(self):
         self.input.close()
         self.socket.close()
 
     def __call__(self, *words):
-        self.socket.sendall(encode(*words))
+        self.send(*words)
         return self.read()
+
+    def send(self, *words):
+        self.socket.sendall(encode(*words))
 
     def info(self, section):
         return dict(line.split(":", 1) for line in self("INFO", section).decode().splitlines() if ":" in line)
@@ -105,3 +115,17 @@ class Raw:
         if number < 0:
             return None
         return self.input.read(number + 2)[:-2] if kind == b"$" else [self.read() for _ in range(number)]
+
+
+def add_tenant(cluster, permissions):
+    """Adds a principal, with a role of the same name. Returns that name and a token."""
+    name = f"app-{uuid.uuid4().hex}"
+    cluster.tool(f"auth principal add {name} " + " ".join(f"--allow {it}" for it in permissions))
+    return name, token_of(cluster.build.run(f"tercet auth token create {name}").stdout.decode())
+
+
+def logged_in(node, token):
+    """A connection to a node of a secure cluster."""
+    raw = Raw(node, ssl.create_default_context(cafile=node.cluster.ca))
+    wait_for("the node to learn of the token", lambda: raw("AUTH", token) == "+OK")
+    return raw

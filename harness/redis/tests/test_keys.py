@@ -193,12 +193,22 @@ def test_the_keys_of_one_tag_may_exceed_the_limits_of_a_request(raw, count, size
 
 
 @pytest.mark.parametrize(
-    "command", ["HSET k f v", "LPUSH k v", "SADD k v", "XADD k * f v", "SUBSCRIBE c", "CLUSTER INFO"]
+    ("command", "feature"),
+    [
+        ("GEOADD k 0 0 m", "geospatial commands"),
+        ("SETBIT k 0 1", "bitmaps"),
+        ("PFADD k v", "HyperLogLog"),
+        ("FCALL f 0", "functions"),
+        ("MODULE LIST", "modules"),
+        ("CLUSTER INFO", "cluster mode"),
+        ("XGROUP CREATE k g $", "consumer groups"),
+    ],
 )
-def test_other_data_types_are_unknown_commands(raw, command):
-    assert raw(*command.split()).startswith("-ERR unknown command ")
+def test_the_error_for_a_missing_feature_names_it(raw, command, feature):
+    reply = raw(*command.split())
+    assert reply.startswith("-ERR unknown command ") and f"Tercet has no {feature}" in reply
     assert raw("PING") == "+PONG"
 
 
 def test_an_unknown_command_in_a_script_is_named(raw):
-    assert "called from script: 'hset'" in raw("EVAL", "redis.call('hset', KEYS[1], 'f', 'v')", 1, "key")
+    assert "called from script: 'pfadd'" in raw("EVAL", "redis.call('pfadd', KEYS[1], 'v')", 1, "key")

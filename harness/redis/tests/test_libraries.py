@@ -22,8 +22,7 @@ from django.core.cache import CacheHandler
 
 from docs.examples.raw_client import shard_of
 from harness.compat.tools.nodes import wait_for
-from harness.redis.cluster import LAYOUTS, port_of, running
-from harness.redis.conformance import is_listening
+from harness.redis.cluster import LAYOUTS, is_listening, port_of, running
 from harness.redis.tests.support import SHARDS, connect, key_in, repeating
 
 settings.configure()
@@ -228,8 +227,7 @@ def test_a_sliding_window_moves_on(cluster):
 
 
 def leader_of(cluster, shard):
-    (status,) = cluster.tool("cluster status")
-    return next(cluster.nodes[group["leader"] - 1] for group in status["groups"] if group["shard"] == shard)
+    return cluster.nodes[cluster.groups()[shard]["leader"] - 1]
 
 
 class Contenders:
