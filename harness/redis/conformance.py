@@ -4,34 +4,26 @@ The scope does not depend on Tercet: it is the cases that Valkey passes when an 
 """
 
 import argparse
-import socket
 import subprocess
 import sys
 from pathlib import Path
 
-from harness.compat.tools.nodes import build, wait_for
-from harness.redis.cluster import port_of, running
-from harness.redis.suites import SUITES
+from harness.redis.cluster import running, running_valkey
+from harness.redis.suites import SPREAD_SUITES, SUITES
 
 ACL = """
 -@all +@connection +@string -lcs +del +unlink +exists +type +touch +keys +scan +dbsize +flushdb +flushall +rename
 +renamenx +expire +pexpire +expireat +pexpireat +expiretime +pexpiretime +ttl +pttl +persist +@transaction +eval
 +evalsha +eval_ro +evalsha_ro +script +function|flush +info +time +config|get +config|set +memory|usage
++hdel +hexists +hget +hgetall +hincrby +hincrbyfloat +hkeys +hlen +hmget +hmset +hrandfield +hscan +hset +hsetnx
++hstrlen +hvals +@set +@sortedset +@list -sort -sort_ro +xadd +xdel +xlen +xrange +xread +xrevrange +xtrim
++publish +subscribe +unsubscribe +psubscribe +punsubscribe +pubsub|channels +pubsub|numsub +pubsub|numpat
 """
-
-
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def write_scope(tools: Path, valkey: Path) -> None:
     version = " ".join(subprocess.check_output([valkey, "--version"], text=True).split()[:3])
-    with build(valkey.parent) as programs:
-        port = port_of(programs.address())
-        flags = f"--bind 127.0.0.1 --port {port} --save '' --user default on nopass ~* &* {ACL}"
-        programs.spawn(f"{valkey.name} {flags}", programs.scratch / "valkey.log")
-        wait_for("Valkey to listen", lambda: is_listening(port))
+    with running_valkey(valkey, f"--user default on nopass ~* &* {ACL}") as port:
         for suite in SUITES:
             cases = [case for case, reason in suite.run(tools, port, None).items() if reason is None]
             # Only these cases run against Tercet, so none may depend on what another case leaves behind.
@@ -48,7 +40,7 @@ def measure(tools: Path, programs: Path, shards: int, layout: str, known: dict[s
     """Runs the suites on a new cluster. Returns the failures, and prints those that are not `known`."""
     failures: dict[str, str] = {}
     with running(shards, programs=programs, layout=layout) as cluster:
-        for suite in SUITES:
+        for suite in SUITES if layout == "single" else SPREAD_SUITES:
             scope = suite.scope()
             failed = suite.failures(tools, cluster.nodes[0].port, scope)
             print(f"\n{suite.name}, {layout}, {shards} shard(s): {len(scope) - len(failed)} of {len(scope)} cases pass")
@@ -69,10 +61,16 @@ def check(tools: Path, programs: Path, shards: int) -> None:
     spread = measure(tools, programs, 1, "spread", single)
     if shards > 1:
         measure(tools, programs, shards, "spread", single)
-    for where, failures in [("in the single layout", single), ("with one shard", spread)]:
-        passed = {suite: sum(case not in failures for case in suite.scope()) for suite in SUITES}
-        if short := [f"{it.name} passes {n} and needs {it.required}" for it, n in passed.items() if n < it.required]:
-            sys.exit(f"\nFAILED {where}: {'; '.join(short)}")
+
+    goals = [(it, "in the single layout", single, it.required) for it in SUITES]
+    goals += [(it, "in the spread layout with one shard", spread, it.required_in_spread or 0) for it in SPREAD_SUITES]
+    short = [
+        f"\nFAILED {where}: {suite.name} passes {passed} and needs {required}"
+        for suite, where, failures, required in goals
+        if (passed := sum(case not in failures for case in suite.scope())) < required
+    ]
+    if short:
+        sys.exit("".join(short))
 
 
 def main() -> None:

@@ -8,18 +8,24 @@ import sys
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from xml.etree import ElementTree
 
 Results = dict[str, str | None]
 """The reason why each case did not pass, or None if it passed."""
 
-REDIS_PY_FILES = [f"tests/test_{name}.py" for name in ("commands", "lock", "scripting", "pipeline", "encoding")]
+REDIS_PY_FILES = [
+    f"tests/test_{name}.py" for name in ("commands", "lock", "scripting", "pipeline", "encoding", "pubsub")
+]
 REDIS_PY_MARKS = "not onlycluster and not redismod and not ssl and not replica and not fixed_client"
 
 TCL_UNITS = ["type/string", "type/incr", "keyspace", "expire", "scan", "multi", "scripting"]
-TCL_TAGS = "-needs:debug -needs:repl -needs:save -needs:config-maxmemory -slow -large-memory"
-TCL_FLAGS = ["--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1", "--timeout", "60"]
+TCL_TYPE_UNITS = [f"type/{it}" for it in ("hash", "set", "zset", "list", "list-2", "list-3", "stream")] + ["pubsub"]
+TCL_PRELUDE = Path(__file__).resolve().with_name("prelude.tcl")
+TCL_TAGS = "-needs:debug -needs:repl -needs:save -needs:config-maxmemory -large-memory"
+TCL_FLAGS = ["--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1"]
+TCL_FLAGS += ["--timeout", "900" if "FULL" in os.environ else "120"]
 TCL_RECORD = re.compile(r"^\[(ok|err|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)", re.MULTILINE | re.DOTALL)
 
 
@@ -75,12 +81,14 @@ def parse_tcl(unit: str, output: str) -> tuple[Results, str]:
     return results, stray_errors[0] if stray_errors else "no error was reported"
 
 
-def run_tcl(tools: Path, port: int, cases: list[str] | None) -> Results:
+def run_tcl(units: list[str], tags: str, tools: Path, port: int, cases: list[str] | None) -> Results:
     """Runs these cases, or all. A case is named `UNIT: NAME`, followed by ` [N]` for the Nth use of that name."""
     results: Results = {}
-    for unit in TCL_UNITS:
+    # The suite sources the file `tests/NAME.tcl` for each `--single NAME`, in one interpreter.
+    prelude = os.path.relpath(TCL_PRELUDE.with_suffix(""), (tools / "redis/tests").resolve())
+    for unit in units:
         command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port), *TCL_FLAGS]
-        command += ["--tags", TCL_TAGS, "--single", f"unit/{unit}"]
+        command += ["--tags", tags, "--single", prelude, "--single", f"unit/{unit}"]
         wanted = [case for case in cases or [] if case.startswith(f"{unit}: ")]
         for case in wanted:
             command += ["--only", re.sub(r" \[\d+\]$", "", case.removeprefix(f"{unit}: "))]
@@ -94,7 +102,9 @@ class Suite:
     name: str
     run: Callable[[Path, int, list[str] | None], Results]
     required: int
-    """The number of cases in scope that a cluster with one shard must pass."""
+    """The number of cases in scope that must pass in the single layout."""
+    required_in_spread: int | None = None
+    """The same for the spread layout with one shard, or None if the suite does not run in that layout."""
 
     @property
     def scope_file(self) -> Path:
@@ -109,4 +119,9 @@ class Suite:
         return {case: reason for case in cases if (reason := results.get(case, "not reached"))}
 
 
-SUITES = [Suite("redis-py", run_redis_py, required=265), Suite("tcl", run_tcl, required=235)]
+SUITES = [
+    Suite("redis-py", run_redis_py, required=505, required_in_spread=450),
+    Suite("tcl", partial(run_tcl, TCL_UNITS, f"{TCL_TAGS} -slow"), required=272, required_in_spread=266),
+    Suite("tcl-types", partial(run_tcl, TCL_TYPE_UNITS, TCL_TAGS), required=743),
+]
+SPREAD_SUITES = [it for it in SUITES if it.required_in_spread is not None]
