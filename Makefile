@@ -269,9 +269,14 @@ release-tests: debug-programs ### Run the last release's Python and Celery tests
 	python3 -B -m harness.compat.tools.release_tests "$(TARGET)" "$(TESTED)"
 
 .PHONY: redis-apps-test
-redis-apps-test: debug-programs ### Test the Redis port with Django, Flask-Caching, limits and redis-py (PROGRAMS=DIR; ARGS="-k split"; needs haproxy)
+redis-apps-test: debug-programs ### Test the Redis port with Python's cache, lock and queue libraries (PROGRAMS=DIR; ARGS="-k split"; needs haproxy)
 	$(call need,python3 haproxy)
 	harness/redis/run "$(TOOLS)" apps "$(TESTED)" $(ARGS)
+
+.PHONY: redis-apps-extended-test
+redis-apps-extended-test: debug-programs ### Test Sidekiq, Symfony and Laravel, and run 10,000 jobs of RQ, BullMQ and Sidekiq while leaders are killed (needs ruby-sidekiq, php-cli, php-redis, php-symfony-cache, php-symfony-lock and php-laravel-framework)
+	$(call need,python3 sidekiq php)
+	harness/redis/run "$(TOOLS)" apps "$(TESTED)" -m extended $(ARGS)
 
 .PHONY: console-test
 console-test: debug-programs ### Drive the console of three real nodes in headless Chromium (needs chromium-driver)
@@ -310,6 +315,11 @@ golden: debug-programs ### Have this build write its archives in harness/compat/
 .PHONY: record-release
 record-release: ### Record a release's APIs, flags, JSON, routes, metrics, Redis replies and Celery state in harness/compat/releases (RELEASE=commit)
 	harness/compat/record-release "$(TARGET)" "$(RELEASE)" $(PROGRAMS)
+
+.PHONY: redis-compare
+redis-compare: debug-programs ### Compare the replies to generated commands on collections and channels with Valkey's (ARGS="--from 0 --count 300"; needs valkey-server)
+	$(call need,python3 valkey-server)
+	harness/redis/run "$(TOOLS)" compare "$(TESTED)" "$$(command -v valkey-server)" $(ARGS)
 
 .PHONY: redis-scope
 redis-scope: ### Rewrite the lists of cases that redis-test runs, from what valkey-server on the PATH passes
@@ -377,10 +387,11 @@ chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 
 	$(call choose,all)
 
 .PHONY: soak
-soak: $(if $(PROGRAMS),,release) ## Overload nodes with 256 MiB for 10 minutes, with 2 GiB for 30, and with 16 engines for 10 (ONLY=small, large or wide; as root)
-	$(if $(filter large wide,$(ONLY)),,$(BENCH) soak $(ARGS))
-	$(if $(filter small wide,$(ONLY)),,$(BENCH) soak --large $(ARGS))
-	$(if $(filter small large,$(ONLY)),,$(BENCH) soak --wide $(ARGS))
+soak: $(if $(PROGRAMS),,release) ## Overload nodes with 256 MiB for 10 minutes, with 2 GiB for 30, with 16 engines for 10, and with large collections for 10 (ONLY=small, large, wide or typed; as root)
+	$(if $(filter-out small,$(ONLY)),,$(BENCH) soak $(ARGS))
+	$(if $(filter-out large,$(ONLY)),,$(BENCH) soak --large $(ARGS))
+	$(if $(filter-out wide,$(ONLY)),,$(BENCH) soak --wide $(ARGS))
+	$(if $(filter-out typed,$(ONLY)),,$(BENCH) soak --typed $(ARGS))
 
 .PHONY: fuzz
 fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)

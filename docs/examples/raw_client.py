@@ -220,6 +220,8 @@ MESSAGES = {
     "CacheCommands": (0x66, CALL + "epoch:u64 after:u64 round:u64 name:bytes steps:bytes"),
     "CacheQueries": (0x67, "epoch:u64 name:bytes steps:bytes"),
     "CacheScripts": (0x68, CALL + "epoch:u64 is_retry:u8 name:bytes steps:bytes sources:bytes"),
+    "CacheAwait": (0x69, "epoch:u64 since_us:u64 wait_ms:u32 name:bytes steps:bytes"),
+    "ChannelWatch": (0x6A, "cursor:u64 wait_ms:u32 modulus:u32"),
     "Status": (0x04, "reserved:u32"),
     "NodeAdd": (0x50, "incarnation:id node:u32 engines:u32 replaces:u8 address:bytes"),
     "NodeDrain": (0x51, "node:u32"),

@@ -119,6 +119,8 @@ pub const NEAR_CACHE_UPDATE_BYTES_MAX: usize = 64 << 10;
 pub const CACHE_LIST_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of cache entries or changes that one read scans.
 pub const CACHE_SCANNED_MAX: usize = 1024;
+/// The number of slots that one page of a script's `KEYS` inspects.
+pub const SCRIPT_SCANNED_MAX: u32 = 16_384;
 /// The maximum number of multi-entry cache reads that a group answers in one iteration. Further
 /// ones must retry.
 pub const CACHE_SCANS_TURN_MAX: usize = 64;
@@ -418,6 +420,16 @@ pub const STAGED_BYTES_PER_ENTRY_MAX: usize = 1 << 20;
 pub const FLUSHED_PER_ENTRY_MAX: usize = 4096;
 /// The bytes of stored values that the steps of one request may copy.
 pub const STEPS_WORK_BYTES_MAX: usize = 8 << 20;
+/// The effort that one request's operations on collections may take. It suffices to change 100,000
+/// fields of a hash, or to pass over 2 million elements.
+pub const EFFORT_MAX: usize = 8_500_000;
+/// The effort that a request may take even while large operations keep its shard busy. It suffices
+/// for 256 operations on one element each.
+pub const EFFORT_FREE: usize = 50_000;
+/// The bytes by which the consumers of a full Redis database may exceed its limit in one shard.
+pub const OVERDRAFT_BYTES_MAX: u64 = 1 << 20;
+/// The size of the recent messages of channels that a replica keeps, in bytes.
+pub const CHANNELS_BYTES_MAX: usize = 8 << 20;
 /// The size of results that a call with steps may always leave in its session, in bytes. That is
 /// enough for 256 numbers.
 pub const REMEMBERED_FREE_BYTES: usize = 4 << 10;

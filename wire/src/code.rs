@@ -134,6 +134,8 @@ codes! {
     50 StateFull "state-full" "the shard's state is at its limit, or a cache namespace that never evicts has used its budget. Delete data, or raise the limit or the budget",
     /// The node is shutting down.
     51 Stopping "stopping" "the node is stopping. Send the request to another node",
+    /// The key holds a collection.
+    52 WrongType "wrong-type" "the key holds a list, hash, set, sorted set or stream, and this request needs a plain value. Use the Redis port, or overwrite or delete the key",
     /// The node id belongs to another data directory.
     60 NodeKnown "node-known" "the cluster already has a node with this id and a different data directory. Give the new node another id, or use tercet cluster replace-node",
     /// The node is not in the cluster, or has no replica of the shard.

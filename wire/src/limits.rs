@@ -79,6 +79,14 @@ pub const HOLD_TOTAL_MS: u32 = 60_000;
 /// The maximum size of the writes that a shard's holds have staged, in bytes. It has room for
 /// 64 MiB of commands.
 pub const STAGED_BYTES_MAX: usize = 72 << 20;
+/// The maximum size of the steps of a group that a shard runs under a hold, in bytes.
+pub const STAGED_STEPS_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of those steps.
+pub const STAGED_STEPS_MAX: usize = 65_536;
+/// The maximum size of that group's results, in bytes.
+pub const STAGED_RESULTS_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of keys in a `CacheAwait`.
+pub const AWAITED_KEYS_MAX: usize = 1024;
 /// The maximum TTL in a `CacheApply`, in milliseconds (100 years).
 pub const APPLY_TTL_MS_MAX: u64 = 3_155_760_000_000;
 /// The maximum number of messages in one send.

@@ -14,6 +14,7 @@ Verbs:
   lock:use      lock:inspect    lock:force
   queue:push    queue:pop       queue:inspect  queue:manage  queue:subscribe
   cache:read    cache:write     cache:manage   script:run
+  channel:publish               channel:subscribe
   cluster:read  cluster:backup  cluster:admin (includes all others)";
 
 #[derive(Subcommand, Debug)]

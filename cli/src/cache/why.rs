@@ -5,6 +5,7 @@ use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
 use client::MesiState;
+use client::cache::Collection;
 use client::namespaces::NearCacheMode;
 use serde_json::{Value, json};
 use std::ffi::OsStr;
@@ -15,8 +16,17 @@ use wire::message::CacheState;
 use wire::text::Readable;
 
 pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
-    let (entry, mesi) = common.connect()?.cache().show_state(key.as_bytes()).wait()?;
-    let (document, text) = explain(key.as_bytes(), &entry, mesi);
+    let cache = common.connect()?.cache();
+    let (entry, mesi) = cache.show_state(key.as_bytes()).wait()?;
+    let (mut document, mut text) = explain(key.as_bytes(), &entry, mesi);
+
+    // The state is worth showing even to a caller who may not read the key.
+    if let Ok(Some(collection)) = cache.collection(key.as_bytes()).wait() {
+        text += &format!("\nIt is {collection}.");
+        let Collection { type_name, elements, bytes, .. } = collection;
+        document["collection"] = json!({ "type": type_name, "elements": elements, "bytes": bytes });
+    }
+
     output.result(&document, &text)?;
     Ok(if entry.version == 0 { exit::NOT_THERE.into() } else { ExitCode::SUCCESS })
 }

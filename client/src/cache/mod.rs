@@ -21,6 +21,7 @@
 //! ```
 
 mod bulk;
+mod collection;
 mod fill;
 mod list;
 pub mod namespaces;
@@ -29,6 +30,7 @@ mod position;
 mod state;
 mod watch;
 
+pub use collection::Collection;
 pub use fill::{Filled, Filler};
 pub use list::{List, Listed, Page};
 pub use near::{NearCache, NearStats};

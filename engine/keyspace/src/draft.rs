@@ -1,14 +1,15 @@
 //! The state of one key while a group runs, and the effect of each action on it.
 
-use crate::MILLISECOND;
 use crate::float::{self, Number};
+use crate::{Collection, MILLISECOND};
 use alloc::borrow::Cow;
+use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use wire::cache::ops::{Ttl, TtlWhen, When, parse_integer};
 use wire::cache::steps::NEVER;
-use wire::cache::steps::results::Failure;
+use wire::cache::steps::results::{Description, Failure, Value};
 use wire::limits::VALUE_BYTES_MAX;
 
 /// The deadline of a key that is absent.
@@ -28,6 +29,9 @@ pub struct Draft<'a, H> {
     pub kept: usize,
     /// The rest of the value.
     pub tail: Cow<'a, [u8]>,
+    /// The key's collection, if it has one. If that has changed, then `kept` is 0, and `tail` is
+    /// the key's header.
+    pub collection: Option<Box<Collection>>,
     /// True if a step has written or removed the entry.
     pub is_changed: bool,
     /// True if a step has deleted the key, even if it was absent. That cancels a fill.
@@ -52,7 +56,33 @@ impl<'a, H> Draft<'a, H> {
     pub(crate) fn new(name: &'a [u8], handle: H, stored: Option<(u64, usize)>) -> Draft<'a, H> {
         let (deadline, kept) = stored.unwrap_or((ABSENT, 0));
         let tail = Cow::Borrowed([].as_slice());
-        Draft { name, handle, deadline, kept, tail, is_changed: false, is_deleted: false }
+        let collection = None;
+        Draft {
+            name,
+            handle,
+            deadline,
+            kept,
+            tail,
+            collection,
+            is_changed: false,
+            is_deleted: false,
+        }
+    }
+
+    /// Records that the key has its draft's collection, until `deadline`.
+    #[inline]
+    pub(crate) fn set_header(&mut self, header: &'a [u8], deadline: u64) {
+        self.deadline = deadline;
+        self.kept = 0;
+        self.tail = Cow::Borrowed(header);
+        self.is_changed = true;
+    }
+
+    /// Removes the entry.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        self.set_header(&[], ABSENT);
+        self.collection = None;
     }
 
     /// True if the key has an entry.
@@ -79,6 +109,33 @@ impl<'a, H> Editor<'_, 'a, H> {
 
         let bytes = stored[..draft.kept].iter().chain(draft.tail.iter());
         draft.exists() && bytes.take(header.len()).eq(*header)
+    }
+
+    /// The key's collection, if it exists and has one.
+    #[inline]
+    pub fn collection(&self) -> Option<&Collection> {
+        self.draft.collection.as_deref().filter(|_| self.exists())
+    }
+
+    /// Appends the result of [`Action::Describe`](wire::cache::steps::Action::Describe).
+    #[inline(never)]
+    pub fn describe(&self, results: &mut Vec<u8>) {
+        let Some(length) = self.length() else { return Value::Nil.write(results) };
+        let description = match self.collection() {
+            Some(collection) => Description {
+                type_name: collection.kind().name(),
+                elements: collection.len() as u64,
+                bytes: collection.cost(),
+                start: self.stored,
+            },
+            None => Description {
+                type_name: Description::STRING,
+                elements: 0,
+                bytes: length as u64,
+                start: &[],
+            },
+        };
+        description.write(results);
     }
 
     /// The length of the value without its header, if the key exists.
@@ -240,6 +297,7 @@ impl<'a, H> Editor<'_, 'a, H> {
     #[inline]
     pub fn replace(&mut self, value: Cow<'a, [u8]>, deadline: u64) {
         self.draft.kept = 0;
+        self.draft.collection = None;
         self.draft.tail = match self.header {
             [] => value,
             header => Cow::Owned([header, &value].concat()),
@@ -264,9 +322,7 @@ impl<'a, H> Editor<'_, 'a, H> {
         self.draft.is_changed = true;
         self.draft.deadline = deadline;
         if deadline <= self.now {
-            self.draft.deadline = ABSENT;
-            self.draft.kept = 0;
-            self.draft.tail = Cow::default();
+            self.draft.clear();
         }
     }
 

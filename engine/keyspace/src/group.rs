@@ -1,11 +1,15 @@
 //! The run of one group of steps.
 
 use crate::draft::{Draft, Editor};
+use crate::opened::{Mention, Opened};
+use crate::operations::{self, Output, Stop};
 use crate::{Entries, Stored};
 use alloc::borrow::Cow;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use hashbrown::HashTable;
 use wire::cache::ops::When;
+use wire::cache::steps::collections::{Access, Call, Op};
 use wire::cache::steps::results::{Failure, Status, Value};
 use wire::cache::steps::{Action, Key, Seen, Step};
 
@@ -17,6 +21,8 @@ pub struct Group<'a, H> {
     drafts: Vec<Draft<'a, H>>,
     /// The hashes and positions of the drafts, once there are more than [`SEARCHED_MAX`].
     index: HashTable<(u64, usize)>,
+    /// The keys of the running operation on collections.
+    mentions: Vec<Mention<'a>>,
 }
 
 /// The bounds on the groups that share a log entry or a reply.
@@ -26,6 +32,8 @@ pub struct Budget {
     pub results_bytes: usize,
     /// The bytes of stored values that steps may still copy.
     pub work_bytes: usize,
+    /// The effort that operations on collections may still take, in units of about 5 to 10 ns.
+    pub effort: usize,
 }
 
 /// The reason why a group has no effect. Its drafts and results must be discarded.
@@ -39,7 +47,8 @@ pub enum Halt<E> {
     Stale,
     /// The group exceeds its budget.
     Exceeded,
-    /// The group has a script or a flush, which the caller must run itself.
+    /// The group has malformed operands, or a step that the caller must run itself, such as a
+    /// script.
     Unsupported,
     /// A key cannot be used now.
     Unavailable(E),
@@ -47,12 +56,13 @@ pub enum Halt<E> {
 
 impl Budget {
     /// No bounds.
-    pub const UNLIMITED: Budget = Budget { results_bytes: usize::MAX, work_bytes: usize::MAX };
+    pub const UNLIMITED: Budget =
+        Budget { results_bytes: usize::MAX, work_bytes: usize::MAX, effort: usize::MAX };
 }
 
 impl<H> Default for Group<'_, H> {
     fn default() -> Self {
-        Group { drafts: Vec::new(), index: HashTable::new() }
+        Group { drafts: Vec::new(), index: HashTable::new(), mentions: Vec::new() }
     }
 }
 
@@ -81,6 +91,7 @@ impl<'a, H: Copy> Group<'a, H> {
 
         let mut status = Status::Done;
         let mut was_true = true;
+        let mut answered_bytes = None;
         for step in steps {
             if step.is_conditional && !was_true {
                 skip(entries, step, results)?;
@@ -91,6 +102,7 @@ impl<'a, H: Copy> Group<'a, H> {
                 Action::Answer(answered, encoded) => {
                     entries.find(step.key.name, true).map_err(Halt::Unavailable)?;
                     results.extend_from_slice(encoded);
+                    answered_bytes = Some(results.len());
                     status = answered;
                     true
                 }
@@ -98,14 +110,59 @@ impl<'a, H: Copy> Group<'a, H> {
                     let moved = self.rename(entries, step.key, to, when, budget)?;
                     write_outcome(moved.map(|it| Value::Number(it.into())), results)
                 }
+                Action::Collection(call) => {
+                    let results = answered_bytes.is_none().then_some(&mut *results);
+                    self.run_call(entries, step.key, call, Output { results, budget })?
+                }
                 _ => self.run_on_one_key(entries, step, budget, results)?,
             };
 
+            if let Some(length) = answered_bytes {
+                results.truncate(length);
+            }
             if results.len() > budget.results_bytes {
                 return Err(Halt::Exceeded);
             }
         }
         Ok(status)
+    }
+
+    /// Runs an operation on collections, and appends its result. Returns false if it failed.
+    #[inline(never)]
+    fn run_call<E: Entries<Handle = H>>(
+        &mut self,
+        entries: &mut E,
+        first: Key<'a>,
+        call: Call<'a>,
+        mut out: Output<'_>,
+    ) -> Result<bool, Halt<E::Error>> {
+        self.mentions.clear();
+        for key in [first].into_iter().chain(call.other_keys()) {
+            let at = self.open(entries, key.name, false)?;
+            if call.op.access() == Access::Read && call.op != Op::IsReady {
+                entries.on_read(self.drafts[at].handle, key.name);
+            }
+
+            let editor = self.editor(entries, at, key);
+            let is_foreign = editor.draft.exists() && !editor.exists();
+            self.mentions.push(Mention::new(key, at, is_foreign));
+        }
+
+        let start = out.results.as_ref().map_or(0, |it| it.len());
+        let mut keys = Opened { drafts: &mut self.drafts, mentions: &mut self.mentions };
+        let ran = operations::run(call, &mut keys, &mut out);
+        keys.close();
+
+        match (ran, out.results) {
+            (Err(Stop::Exceeded), _) => return Err(Halt::Exceeded),
+            (Err(Stop::Malformed), _) => return Err(Halt::Unsupported),
+            (Err(Stop::Failed(failure)), Some(results)) => {
+                results.truncate(start);
+                Value::Failed(failure).write(results);
+            }
+            _ => {}
+        }
+        Ok(ran.is_ok())
     }
 
     /// Runs a step, and appends its result. Returns false if it failed, or is a test that is false.
@@ -121,8 +178,9 @@ impl<'a, H: Copy> Group<'a, H> {
         let handle = self.drafts[at].handle;
 
         match step.action {
-            Action::Script(_) | Action::Flush => return Err(Halt::Unsupported),
+            Action::Script(_) | Action::Flush | Action::Staged(_) => return Err(Halt::Unsupported),
             Action::Declare => return Ok(true),
+            Action::Publish { .. } => return Ok(write_outcome(Ok(Value::Number(0)), results)),
             Action::Expect(seen) => return check_seen(entries, handle, seen),
             Action::Watch { mark, existed } => {
                 return check_watch(entries, handle, step.key.name, mark, existed);
@@ -154,9 +212,9 @@ impl<'a, H: Copy> Group<'a, H> {
         let target_at = self.open(entries, to.name, false)?;
 
         let mut source = self.editor(entries, source_at, from);
-        let Some(value) = source.value().map(<[u8]>::to_vec) else {
-            return Ok(Err(Failure::Absent));
-        };
+        let collection = source.collection().cloned().map(Box::new);
+        let value = if collection.is_some() { Some(&[][..]) } else { source.value() };
+        let Some(value) = value.map(<[u8]>::to_vec) else { return Ok(Err(Failure::Absent)) };
         let deadline = source.draft.deadline;
         spend(budget, source.work_bytes + value.len())?;
 
@@ -169,6 +227,7 @@ impl<'a, H: Copy> Group<'a, H> {
         }
 
         target.replace(Cow::Owned(value), deadline);
+        target.draft.collection = collection;
         self.editor(entries, source_at, from).delete();
         Ok(Ok(true))
     }
@@ -204,7 +263,10 @@ impl<'a, H: Copy> Group<'a, H> {
         }
 
         let stored = entries.get(handle).map(|it| (it.deadline, it.value.len()));
-        self.drafts.push(Draft::new(name, handle, stored));
+        let draft = self.drafts.push_mut(Draft::new(name, handle, stored));
+        if let Some(collection) = entries.collection(handle) {
+            draft.collection = Some(Box::new(collection.clone()));
+        }
         Ok(self.drafts.len() - 1)
     }
 
@@ -226,11 +288,20 @@ fn apply<'a, H>(key: &mut Editor<'_, 'a, H>, action: Action<'a>, results: &mut V
     let flag = |is_set: bool| Value::Number(is_set.into());
     let length = |bytes: usize| Value::Number(bytes as i64);
 
+    if key.collection().is_some() && needs_string(&action) {
+        return write_outcome(Err(Failure::WrongType), results);
+    }
+
     let outcome = match action {
         Action::Get => Ok(key.value().map_or(Value::Nil, Value::Bytes)),
         Action::Range(from, to) => Ok(Value::Bytes(range(key.value().unwrap_or(&[]), from, to))),
         Action::Length => Ok(key.length().map_or(Value::Nil, length)),
         Action::Ttl => Ok(key.ttl_ms().map_or(Value::Nil, Value::Number)),
+
+        Action::Describe => {
+            key.describe(results);
+            return true;
+        }
 
         Action::Equals(expected) => {
             return write_test(key.value().map(|it| it == expected), results);
@@ -258,6 +329,9 @@ fn apply<'a, H>(key: &mut Editor<'_, 'a, H>, action: Action<'a>, results: &mut V
 
         Action::Mark
         | Action::Rename(..)
+        | Action::Collection(_)
+        | Action::Publish { .. }
+        | Action::Staged(_)
         | Action::Flush
         | Action::Watch { .. }
         | Action::Declare
@@ -266,6 +340,16 @@ fn apply<'a, H>(key: &mut Editor<'_, 'a, H>, action: Action<'a>, results: &mut V
         | Action::Answer(..) => unreachable!("the group runs these itself"),
     };
     write_outcome(outcome, results)
+}
+
+/// True if an action fails on a collection.
+#[cold]
+fn needs_string(action: &Action<'_>) -> bool {
+    use Action::{Add, AddFloat, Append, Differs, Equals, Get, Length, Overwrite, Range};
+    match action {
+        Get | Range(..) | Length | Equals(_) | Differs(_) => true,
+        other => matches!(other, Add(_) | AddFloat(_) | Append(_) | Overwrite(..)),
+    }
 }
 
 /// Appends a result, and returns false if it is a failure.

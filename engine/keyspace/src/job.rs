@@ -4,13 +4,51 @@
 //! asks the leader for each key that the job lacks. For each request it returns [`Effects`]: steps
 //! that the shard can apply without Lua, and only if all that the scripts read is unchanged.
 
-use crate::Stored;
+use crate::Collection;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::auth::{PrincipalId, Rights};
 
 /// The state of a key: its entry, or `None` if it is absent.
-pub type Copy = Option<Stored<Vec<u8>>>;
+pub type Copy = Option<Entry>;
+
+/// A copy of an entry. The fields are those of a [`Stored`](crate::Stored), and its collection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the type describes them")]
+pub struct Entry {
+    pub version: u64,
+    pub deadline: u64,
+    pub value: Vec<u8>,
+    pub collection: Option<Collection>,
+}
+
+/// A request for a page of the keys with a prefix. A runner asks for it as for a key, and gets an
+/// [`Entry`]. Its value has the [keys](wire::cache::read_keys), and its version is the next page's
+/// cursor, or 0 after the last page.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Listing<'a> {
+    /// The position of the page; 0 = the first.
+    pub cursor: u32,
+    /// The start of the keys.
+    pub prefix: &'a [u8],
+}
+
+impl<'a> Listing<'a> {
+    /// The first byte of its name. No Redis key has it.
+    const MARK: u8 = 0;
+
+    /// The name under which it is asked for.
+    pub fn name(self) -> Vec<u8> {
+        [&[Listing::MARK][..], &self.cursor.to_le_bytes(), self.prefix].concat()
+    }
+
+    /// Returns the listing that a name asks for, unless it is a key.
+    #[inline]
+    pub fn of_name(name: &'a [u8]) -> Option<Listing<'a>> {
+        let (cursor, prefix) = name.strip_prefix(&[Listing::MARK])?.split_first_chunk()?;
+        Some(Listing { cursor: u32::from_le_bytes(*cursor), prefix })
+    }
+}
 
 /// The requests of one principal that run together.
 #[derive(Clone, PartialEq, Eq, Debug)]

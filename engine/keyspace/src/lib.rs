@@ -4,6 +4,9 @@
 //! [`Draft`] of each key. Its caller then stores all drafts or none. A shard does that for its
 //! cache, and a script for its private copy of some keys, so a command has one implementation.
 //!
+//! A key has a string or a [`Collection`]. A draft has a private copy of the latter, which takes
+//! constant time to make.
+//!
 //! [`job`] has what a shard's leader exchanges with the thread that runs its scripts.
 
 #![cfg_attr(not(test), no_std)]
@@ -11,14 +14,20 @@
 
 extern crate alloc;
 
+mod collection;
 mod draft;
 mod float;
+mod glob;
 mod group;
 pub mod job;
+mod opened;
+mod operations;
 #[cfg(test)]
 mod tests;
 
+pub use collection::{Collection, Element, Elements, Garbage};
 pub use draft::Draft;
+pub use glob::Pattern;
 pub use group::{Budget, Group, Halt};
 
 /// The nanoseconds in a millisecond.
@@ -31,7 +40,8 @@ pub struct Stored<V> {
     pub version: u64,
     /// The time at which it expires, in nanoseconds, or [`NEVER`](wire::cache::steps::NEVER).
     pub deadline: u64,
-    /// The value, including its key's header.
+    /// The value, including its key's header. That of a collection begins with the header, and the
+    /// rest of it has no meaning for steps.
     pub value: V,
 }
 
@@ -60,6 +70,9 @@ pub trait Entries {
 
     /// Returns a key's entry, if it has one.
     fn get(&self, handle: Self::Handle) -> Option<Stored<&[u8]>>;
+
+    /// Returns a key's collection, if it has one.
+    fn collection(&self, handle: Self::Handle) -> Option<&Collection>;
 
     /// Records a read of a key's value, for statistics and eviction.
     fn on_read(&self, handle: Self::Handle, name: &[u8]);

@@ -33,6 +33,9 @@ impl Entries for Map {
         let Stored { version, deadline, ref value } = self.0[handle?].1;
         Some(Stored { version, deadline, value })
     }
+    fn collection(&self, _: Option<usize>) -> Option<&Collection> {
+        None
+    }
     fn on_read(&self, _: Option<usize>, _: &[u8]) {}
     fn has_stayed_absent(&mut self, _: &[u8], mark: u64) -> bool {
         mark >= 8
@@ -58,6 +61,7 @@ fn run(value: &[u8], deadline: u64, steps: &[Step<'_>], budget: Budget) -> Resul
         Value::Number(number) => number.to_string(),
         Value::Bytes(bytes) => format!("'{}'", bytes.escape_ascii()),
         Value::Failed(failure) => format!("{failure:?}"),
+        other => format!("{other:?}"),
     });
 
     let existing = group.drafts().iter().filter(|it| it.exists());

@@ -110,7 +110,7 @@ pub struct Footprint {
     pub records: u64,
     /// Message bodies in memory.
     pub bodies: u64,
-    /// Log entries in memory.
+    /// Log entries in memory, and the recent messages of channels.
     pub logs: u64,
     /// Snapshots in transit, and the copy of a shard that splits.
     pub snapshots: u64,

@@ -106,7 +106,12 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
     let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
     new.validate()?;
 
-    let newer_verbs = [(Verb::ScriptRun, Level::REDIS), (Verb::QueueSubscribe, Level::SUBSCRIBERS)];
+    let newer_verbs = [
+        (Verb::ScriptRun, Level::REDIS),
+        (Verb::QueueSubscribe, Level::SUBSCRIBERS),
+        (Verb::ChannelPublish, Level::STEPS),
+        (Verb::ChannelSubscribe, Level::STEPS),
+    ];
     for (verb, needed_level) in newer_verbs {
         let mut permissions = new.roles.iter().flat_map(|role| &role.permissions);
         if level < needed_level && permissions.any(|it| it.verb == verb) {

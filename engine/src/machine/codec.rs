@@ -53,7 +53,7 @@ pub(super) const VERSION_LENDING: u32 = 18;
 pub(super) const VERSION_HOLDS: u32 = 19;
 /// Adds subscriptions.
 pub(super) const VERSION_SUBSCRIPTIONS: u32 = 20;
-/// The version that adds the allowances of namespaces.
+/// The version that adds the allowances of namespaces, and collections.
 pub(super) const VERSION_TOTALS: u32 = 21;
 /// The snapshot format version at the newest feature level.
 pub(super) const VERSION: u32 = VERSION_TOTALS;
@@ -102,6 +102,8 @@ pub(super) enum Part {
     /// after the first. The snapshot's header counts each message as a row, so the reader must
     /// expect that many fewer rows.
     LastWith(u32),
+    /// The row is complete, and another follows it that the snapshot's header does not count.
+    Continued,
     /// The row is incomplete. Its remaining content may be read in a later slice of work.
     More,
 }
@@ -183,6 +185,11 @@ impl<'a> RowReader<'a> {
     /// The number of unread bytes.
     pub(super) fn left(&self) -> usize {
         self.from.rest().len()
+    }
+
+    /// Reads all that is left.
+    pub(super) fn take_rest(&mut self) -> &'a [u8] {
+        core::mem::replace(&mut self.from, Reader::new(&[])).rest()
     }
 
     pub(super) fn u8(&mut self) -> Result<u8, Corrupt> {

@@ -210,7 +210,7 @@ pub(crate) fn keys_read<'a>(read: &Read<'a>) -> Vec<&'a [u8]> {
         Read::Fetch(fetch) => cache::Fetch::of(fetch).map(|it| it.keys),
         Read::Queries(it) => {
             let steps = wire::cache::steps::each(it.steps).map_while(Result::ok);
-            Some(steps.map(|it| it.key.name).collect())
+            Some(steps.flat_map(|it| it.names()).collect())
         }
         _ => None,
     };
@@ -402,6 +402,14 @@ impl Machine {
                 Some(range) => cache.run_queries(registry, range, it, at.clock),
                 None => View::Refused(Code::Busy),
             },
+            Read::Ready(it) => match self.range() {
+                Some(range) => cache.check_readiness(registry, range, it, at.clock),
+                None => View::Refused(Code::Busy),
+            },
+            Read::Channels(it) => match self.range() {
+                Some(range) => cache.watch_channels(registry, range, it),
+                None => View::Refused(Code::Busy),
+            },
             Read::Keys(it) => cache.list(registry, it, at),
             Read::Changes(it) => cache.watch(registry, it),
             Read::Namespaces { only } => cache.list_namespaces(*only),
@@ -439,9 +447,13 @@ impl Machine {
         self.registry.expiry_time(at.max(self.clock()))
     }
 
-    /// Copies a key's entry for a script that reads it at time `at`.
+    /// Copies a key's entry, or a page of keys, for a script that reads it at time `at`.
     pub(crate) fn copy_for_script(&self, key: &[u8], at: Elapsed) -> keyspace::job::Copy {
-        self.cache.copy_for_script(key, self.expiry_time(at))
+        let now = self.expiry_time(at);
+        match keyspace::job::Listing::of_name(key) {
+            Some(listing) => Some(self.cache.list_for_script(listing, now)),
+            None => self.cache.copy_for_script(key, now),
+        }
     }
 
     /// Records whether this replica leads, and so counts the reads in its log.
@@ -469,6 +481,32 @@ impl Machine {
     /// The sequence number of the last change to any cache entry, or 0 if no change is known.
     pub fn last_change(&self) -> u64 {
         self.cache.last_change()
+    }
+
+    /// The keys of the cache's changes from this number on, or `None` if some are forgotten.
+    pub(crate) fn keys_changed_since(&self, number: u64) -> Option<impl Iterator<Item = &[u8]>> {
+        self.cache.keys_changed_since(number)
+    }
+
+    /// The number of the last message that was published to a channel; 0 = none.
+    pub(crate) fn last_message(&self) -> u64 {
+        self.cache.last_message()
+    }
+
+    /// The memory of the channels' recent messages, which differs between replicas, in bytes.
+    pub(crate) fn message_bytes(&self) -> u64 {
+        self.cache.message_bytes()
+    }
+
+    /// True if removed collections are not freed yet.
+    #[inline]
+    pub fn has_garbage(&self) -> bool {
+        self.cache.has_garbage()
+    }
+
+    /// Frees a slice of them.
+    pub fn free_garbage(&mut self, slice: Slice) {
+        self.cache.free_garbage(slice);
     }
 
     /// A cache entry's expiry time on the shard's clock, if the entry exists; [`Elapsed::MAX`] = no

@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import struct
 import tarfile
 import time
 import unittest
@@ -16,7 +17,7 @@ OUTAGES_LEVEL = 14
 HOLDS_COUNT_OUTAGES_LEVEL = 24
 SESSION_UNKNOWN, LOCK_HELD, QUEUE_EMPTY, TAKEN, KEY_UNKNOWN = 12, 20, 30, 34, 40
 STATE_FULL, NAMESPACE_FULL, CREDENTIAL_REVOKED, NOT_ALLOWED = 50, 85, 102, 103
-WAITERS_FULL = 24
+WAITERS_FULL, CHANGES_FORGOTTEN = 24, 44
 LATER = 1000
 """A sequence number above those that the stored sessions used."""
 
@@ -336,6 +337,57 @@ class Opened:
             runner = Session(self.build, f"{copy} scripts", version=3, token=facts["token"])
             self.assertEqual(runner.refusal("CacheGet", "redis-scripts/absent"), KEY_UNKNOWN)
             self.assertEqual(runner.refusal("CacheGet", redis_key(copy, "count")), NOT_ALLOWED)
+
+    def test_collections_keep_their_elements_times_to_live_and_last_ids(self):
+        def bulks(*texts):
+            return [f"$'{it}'" for it in texts]
+
+        for copy, _ in self.each("collections"):
+            client = stored.collections_client(self.build, copy, self.level)
+
+            def elements(command, client=client):
+                return [str(it) for it in client.call(command).items]
+
+            def fields(key):
+                found = elements(f"HGETALL {key}")
+                return sorted(zip(found[::2], found[1::2], strict=True))
+
+            lasting = ["list", "hash", "set", "zset", "stream", "long-list", "long-zset"]
+            self.assertCountEqual(elements("KEYS *"), bulks(*lasting, "expiring"))
+            self.assertEqual(elements("LRANGE list 0 -1"), bulks("a", "b", "", "b", copy))
+            self.assertEqual(fields("hash"), [("$'copy'", f"$'{copy}'"), ("$'count'", "$'41'"), ("$'empty'", "$''")])
+            self.assertCountEqual(elements("SMEMBERS set"), bulks("7", "", copy))
+            scored = bulks("bottom", "-inf", "negative", "-2", "a", "1.5", copy, "1.5", "top", "inf")
+            self.assertEqual(elements("ZRANGE zset 0 -1 WITHSCORES"), scored)
+
+            self.assertEqual(elements("LRANGE long-list 0 -1"), bulks(*range(1, 301)))
+            scored = [it for n in range(300, 0, -1) for it in bulks(n, -n)]
+            self.assertEqual(elements("ZRANGE long-zset 0 -1 WITHSCORES"), scored)
+            members = " ".join(str(n) for n in range(1, 301))
+            self.assertEqual(elements(f"ZMSCORE long-zset {members}"), bulks(*range(-1, -301, -1)))
+
+            self.assertEqual(fields("expiring"), [("$'copy'", f"$'{copy}'")])
+            self.assert_left(int(client.call("PTTL expiring").text), CENTURY_MS)
+            for key in lasting:
+                self.assertEqual(str(client.call(f"PTTL {key}")), ":-1", key)
+
+            entries = [f"*[$'1-1', *[$'copy', $'{copy}', $'empty', $'']]", "*[$'2-0', *[$'n', $'2']]"]
+            self.assertEqual(elements("XRANGE stream - +"), entries)
+            self.assertEqual(str(client.call("XADD stream * n 4")), "$'9000000000000-6'")
+
+    def test_a_published_message_is_replayed_from_the_log_or_reported_as_forgotten(self):
+        for copy, facts in self.each("collections"):
+            shard, channel = facts["shard"], f"{copy}-news".encode()
+            if copy == "log" and not self.is_restored:
+                row = struct.pack("<BH", 1, len(channel)) + channel + struct.pack("<I", 5) + b"hello"
+                self.assertEqual(stored.published(self.visitor, shard, facts["before"])["rows"][8:], row)
+            else:
+                # A snapshot has only the number of the last message.
+                with self.assertRaises(raw.Refused) as refused:
+                    stored.published(self.visitor, shard, facts["before"])
+                self.assertEqual(refused.exception.error["code"], CHANGES_FORGOTTEN)
+            if copy == "log":
+                self.assertEqual(stored.published(self.visitor, shard, facts["after"])["rows"], b"")
 
 
 for level in ARCHIVES:

@@ -74,17 +74,11 @@ def facts_of(reply: Reply, view: str) -> list[str]:
     return [str(reply)]
 
 
-class Connection:
-    """A connection to the Redis port of a new node."""
+class Client:
+    """A connection to a Redis port."""
 
-    def __init__(self, build: Build, layout: str) -> None:
-        address = build.address()
-        # Release 0.3.0 has only the layout `spread`, which must therefore remain the default.
-        flags = "" if layout == "spread" else f"--resp-layout {layout}"
-        (node,) = build.cluster(1, f"--resp {address} {flags}")
-        nodes.wait_for("the layout", lambda: node.status()["resp_layout"]["serving"] == layout)
+    def __init__(self, build: Build, address: str) -> None:
         host, port = address.split(":")
-        self.build = build
         self.socket = build.cleanup.enter_context(socket.create_connection((host, int(port)), nodes.TIMEOUT))
         self.replies = build.cleanup.enter_context(self.socket.makefile("rb"))
         # A shard reaches a feature level a moment after its node has reported it.
@@ -94,6 +88,19 @@ class Connection:
         words = [word.encode() for word in shlex.split(command)]
         self.socket.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(it), it) for it in words))
         return read_reply(self.replies)
+
+
+class Connection(Client):
+    """A connection to the Redis port of a new node."""
+
+    def __init__(self, build: Build, layout: str) -> None:
+        address = build.address()
+        # Release 0.3.0 has only the layout `spread`, which must therefore remain the default.
+        flags = "" if layout == "spread" else f"--resp-layout {layout}"
+        (node,) = build.cluster(1, f"--resp {address} {flags}")
+        nodes.wait_for("the layout", lambda: node.status()["resp_layout"]["serving"] == layout)
+        super().__init__(build, address)
+        self.build = build
 
     def step(self, step: str) -> list[str]:
         command, _, view = step.partition(" | ")

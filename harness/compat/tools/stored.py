@@ -17,7 +17,7 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from harness.compat.tools import nodes
+from harness.compat.tools import nodes, redis_port
 from harness.compat.tools.nodes import Build
 from harness.compat.tools.session import COUNTED, EXCLUSIVE, LONGEST_MS, SHARED, Session, raw
 
@@ -42,12 +42,19 @@ def address(level: int) -> str:
     return f"127.77.0.{level}:21400"
 
 
+def redis_address(level: int) -> str:
+    """The Redis port, which is reserved together with the node's address."""
+    return f"127.77.0.{level}:21401"
+
+
 def start(build: Build, level: int) -> nodes.Node:
     """Starts the node of an archive. From the level of principals on it takes tokens, under a new node secret."""
     flags = ""
     if level >= KINDS[principals]:
         build.rows(f"init --servers {address(level)}")
         flags = "--security optional --node-secret node-secret.pem"
+    if level >= KINDS[collections]:
+        flags += f" --resp {redis_address(level)}"
     (node,) = build.cluster(1, flags, build.reserve(address(level)))
     return node
 
@@ -369,6 +376,51 @@ def chosen_leaders(build: Build, copy: str) -> Facts:
     return {"group": group}
 
 
+def collections_client(build: Build, copy: str, level: int) -> redis_port.Client:
+    """A connection to the database with a copy's collections, which no other kind of state uses."""
+    client = redis_port.Client(build, redis_address(level))
+    client.call(f"SELECT {len(COPIES) + COPIES.index(copy)}")
+    return client
+
+
+def published(session: Session, shard: int, cursor: int) -> Any:
+    """A shard's messages from `cursor` on, and the next cursor. With 0, only the current cursor."""
+    return session.client.ask("ChannelWatch", shard, cursor=cursor, wait_ms=0, modulus=session.client.shards)
+
+
+def collections(build: Build, copy: str) -> Facts:
+    """Leaves a small collection of each type, two that are trees, and a published message."""
+    client, watcher = collections_client(build, copy, newest_level(build)), Session(build, f"{copy} channel")
+    before = [published(watcher, shard, 0)["cursor"] for shard in range(watcher.client.shards)]
+    for command in [
+        f"RPUSH list b '' b {copy}",
+        "LPUSH list a",
+        f"HSET hash copy {copy} empty '' count 40 deleted x",
+        "HINCRBY hash count 1",
+        "HDEL hash deleted",
+        f"SADD set 7 '' {copy} deleted",
+        "SREM set deleted",
+        f"ZADD zset inf top 1.5 {copy} 1.5 a -2 negative -inf bottom",
+        f"XADD stream 1-1 copy {copy} empty ''",
+        "XADD stream 2-0 n 2",
+        # This id is far ahead of the clock, so it alone decides the next one.
+        "XADD stream 9000000000000-5 n 3",
+        "XDEL stream 9000000000000-5",
+        "RPUSH long-list " + " ".join(str(n) for n in range(301)),
+        "LPOP long-list",
+        "ZADD long-zset " + " ".join(f"{-n} {n}" for n in range(301)),
+        "ZREM long-zset 0",
+        f"HSET expiring copy {copy}",
+        f"PEXPIRE expiring {CENTURY_MS}",
+        f"PUBLISH {copy}-news hello",
+    ]:
+        if (reply := client.call(command)).marker == "-":
+            raise RuntimeError(f"{command}: {reply}")
+    after = [published(watcher, shard, cursor) for shard, cursor in enumerate(before)]
+    (shard,) = (n for n, it in enumerate(after) if it["rows"])
+    return {"shard": shard, "before": before[shard], "after": after[shard]["cursor"]}
+
+
 KINDS = {
     growth: 17,
     layouts: 22,
@@ -390,6 +442,7 @@ KINDS = {
     subscriptions: 23,
     auto_eviction: 24,
     chosen_leaders: 24,
+    collections: 24,
 }
 """Each kind of state, and the level from which it exists."""
 
@@ -435,7 +488,8 @@ def write(build: Build) -> Path:
     (build.scratch / "written.json").write_text(json.dumps(written, indent=1))
 
     file = STORED / f"level-{level}.tar.xz"
-    with tarfile.open(file, "w:xz", preset=6) as archive:
+    # The dictionary of this preset spans the log, so what the snapshots and the backup repeat takes little room.
+    with tarfile.open(file, "w:xz", preset=9) as archive:
         for name in ["written.json", "backup", "node-1"]:
             archive.add(build.scratch / name, name, filter=anonymous)
     return file

@@ -6,7 +6,8 @@ use keyspace::job::{Job, Request};
 use libfuzzer_sys::fuzz_target;
 use resp::script::{self, Call, Interpreter, Purpose, ScriptHost};
 use resp::{
-    Command, Context, Frame, Keyspace, Parser, Plan, Protocol, Reply, Shape, Spec, decoded,
+    Blocking, Command, Context, Form, Frame, Keyspace, Parser, Plan, Protocol, Reply, Shape, Spec,
+    decoded,
 };
 use std::time::Duration;
 use wire::auth::{PrincipalId, Rights};
@@ -35,8 +36,11 @@ fuzz_target!(|bytes: &[u8]| {
     for words in whole {
         let units = plan.units().len();
         match words.and_then(|it| command(&it, &mut plan)) {
-            Ok(Command::Data(shape)) => shapes.push(shape),
-            Ok(Command::Keyspace(Keyspace::Keys(pattern) | Keyspace::Scan(_, pattern, _))) => {
+            Ok(Command::Data(shape) | Command::Blocking(Blocking { shape, .. })) => {
+                shapes.push(shape)
+            }
+            Ok(Command::Publish) => shapes.push(Shape::of_one(Form::Constant(0))),
+            Ok(Command::Keyspace(Keyspace::Keys(pattern) | Keyspace::Scan(_, pattern, ..))) => {
                 std::hint::black_box(pattern.matches(bytes));
             }
             Ok(Command::Reply(reply) | Command::Probe(reply)) | Err(reply) => {

@@ -5,6 +5,8 @@
 //! | word | replacement |
 //! |---|---|
 //! | `S`, `N`, `F`, `A` | a random key for strings, counters, fractions, or appended values |
+//! | `H`, `U`, `Z`, `L`, `X` | a random key for hashes, sets, sorted sets, lists, or streams |
+//! | `M` | a random number, as a field, member or score |
 //! | `SITE` | one counter that all clients share |
 //! | `V` | a value |
 //! | `#N` | the digest of script N |
@@ -25,6 +27,8 @@ const PIPELINES_BYTES_MAX: usize = 1 << 20;
 /// The bound on the size of a generated mix's values together, and of those in one round of all
 /// clients' pipelines, in bytes.
 const DATA_BYTES_MAX: usize = 4 << 20;
+/// The number of different members, which exceeds what a packed collection has.
+const MEMBERS: u64 = 200;
 
 /// The start of the keys of a measured load.
 const PREFIX: &str = "mix";
@@ -37,7 +41,7 @@ const SCRIPTS: [&str; 4] = [
 const SHARED_KEY: &str = "EVALSHA #0 2 N SITE";
 const TRANSACTION: &str = "MULTI|INCR N|GET S|SET S V|EXEC";
 /// The forms of generated mixes. None gets an error, or a reply that depends on the time.
-const FORMS: [&str; 28] = [
+const FORMS: [&str; 41] = [
     "GET S",
     "SET S V",
     "SET S V NX",
@@ -66,6 +70,19 @@ const FORMS: [&str; 28] = [
     "EVALSHA #1 1 N",
     "EVALSHA #2 0 S S S",
     "SET S V NX PX 300000|EVALSHA #3 1 S V",
+    "HSET H M M|HGET H M",
+    "HINCRBY H M 1|HMGET H M M|HLEN H",
+    "HSETNX H M M|HDEL H M",
+    "SADD U *10 M|SISMEMBER U M",
+    "SADD U M|SREM U M|SCARD U",
+    "ZADD Z *10 M M|ZRANGE Z 0 9 WITHSCORES",
+    "ZINCRBY Z 1 M|ZRANK Z M|ZCOUNT Z M +inf",
+    "ZADD Z M M|ZPOPMIN Z",
+    "LPUSH L V|RPOP L",
+    "RPUSH L M|LTRIM L -200 -1|LRANGE L 0 9",
+    "MULTI|LPUSH L M|BRPOP L 1|EXEC",
+    "XADD X MAXLEN 200 1-* field M|XREVRANGE X + - COUNT 2",
+    "PUBLISH SITE V",
 ];
 
 /// A load in which each client sends a pipeline, and waits for all of its replies.
@@ -240,7 +257,7 @@ impl<'a> Words<'a> {
     }
 
     fn command(&mut self, form: &str, mut key: u64) -> Vec<String> {
-        let expanded = match form.split_once('*') {
+        let expanded = match form.split_once(" *") {
             Some((head, rest)) => {
                 let (count, repeated) = rest.split_at(rest.find(' ').expect("words follow"));
                 head.to_owned() + &repeated.repeat(count.parse().expect("it is a number"))
@@ -250,10 +267,11 @@ impl<'a> Words<'a> {
 
         let prefix = self.prefix;
         let replace = |word: &str| match word {
-            "S" | "N" | "F" | "A" => {
+            "S" | "N" | "F" | "A" | "H" | "U" | "Z" | "L" | "X" => {
                 let number = std::mem::replace(&mut key, self.random.below(self.mix.keys));
                 format!("{prefix}:{word}:{number}")
             }
+            "M" => self.random.below(MEMBERS).to_string(),
             "SITE" => format!("{prefix}:site"),
             "V" => char::from(self.random.u8(b'a'..=b'b')).to_string().repeat(self.mix.value_bytes),
             _ => match word.strip_prefix('#') {

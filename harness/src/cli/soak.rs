@@ -18,6 +18,10 @@ pub(super) struct SoakArguments {
     /// a backup and its restore.
     #[arg(long, conflicts_with = "large")]
     wide: bool,
+    /// Give each node 2 GiB of memory and 4 GiB of disk, keep a Redis list and a sorted set of a
+    /// million elements, and end with a backup and its restore.
+    #[arg(long, conflicts_with_all = ["large", "wide"])]
+    typed: bool,
     /// The length of the run [default: 10; 30 with --large].
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     minutes: Option<u32>,
@@ -30,6 +34,7 @@ pub(super) fn soak(arguments: &SoakArguments) -> Result<u64, Failure> {
     let mut plan = match arguments {
         SoakArguments { large: true, .. } => Plan::LARGE,
         SoakArguments { wide: true, .. } => Plan::WIDE,
+        SoakArguments { typed: true, .. } => Plan::TYPED,
         _ => Plan::SMALL,
     };
     plan.length = arguments.minutes.map_or(plan.length, |it| Duration::from_secs(60) * it);

@@ -7,8 +7,10 @@
 //! that a leak shows.
 //!
 //! With [`Plan::WIDE`], the floods and the witnesses are two tenants. The cluster is backed up
-//! under the floods and after them, loses all its disks, and is restored.
+//! under the floods and after them, loses all its disks, and is restored. [`Plan::TYPED`] ends that
+//! way too, and has large [`collections`].
 
+mod collections;
 mod floods;
 mod ports;
 mod usage;
@@ -21,6 +23,7 @@ use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
 use crate::crowds::Figure;
 use crate::crowds::stock::{self, Stock};
 use client::namespaces::{OnFull, Policy};
+use collections::Collections;
 use node::host::environment::{disk_bytes, disk_free_bytes};
 use ports::Ports;
 use std::collections::BTreeSet;
@@ -49,6 +52,8 @@ pub struct Plan {
     memory_mib: u64,
     disk_mib: u64,
     stock: Stock,
+    /// The number of elements of a list and of a sorted set, if the run has them.
+    elements: Option<u64>,
     /// The number of shards before the split.
     shards: u32,
     /// The lowest number of data threads of a node.
@@ -67,6 +72,7 @@ impl Plan {
         memory_mib: 256,
         disk_mib: 256,
         stock: Stock { keys: 40_000, messages: 100_000, locks: 10_000 },
+        elements: None,
         shards: 3,
         cores_min: 1,
         has_tenants: false,
@@ -88,11 +94,21 @@ impl Plan {
         memory_mib: 1_024,
         disk_mib: 4_096,
         stock: Plan::SMALL.stock,
+        elements: None,
         shards: 16,
         cores_min: 4,
         has_tenants: true,
         is_restored: true,
         flags: &[("--engines", "16")],
+    };
+    /// Nodes with a list and a sorted set of a million elements, which are restored from a backup.
+    pub const TYPED: Plan = Plan {
+        memory_mib: 2_048,
+        disk_mib: 4_096,
+        elements: Some(1_000_000),
+        is_restored: true,
+        flags: Plan::LARGE.flags,
+        ..Plan::SMALL
     };
 
     /// Adds the plan's limits and flags to a configuration.
@@ -142,24 +158,22 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
     assert_eq!(config.nodes, NODES);
     let cluster = Cluster::start(plan.applied_to(config)?)?;
     cluster.wait_level(engine::level::Level::LENDING.0)?;
-    let admin = cluster.servers().config().deadline(DEADLINE).connect()?;
-    admin
-        .cache()
-        .namespaces()
-        .set_with(stock::NAMESPACE, Policy::DEFAULT, OnFull::Refuse)
-        .wait()?;
-    admin.close();
+    protect_stock(&cluster)?;
 
     let ports = plan.ports_for(&cluster, "steady")?;
     let flood_ports = plan.ports_for(&cluster, "flooding")?;
     let client = ports.client(DEADLINE)?;
     let _held = plan.stock.store(&client)?;
+    let collections = plan.elements.map(|it| Collections::store(&ports, it)).transpose()?;
     let (witnesses, is_over) = (Witnesses::new(&ports)?, &AtomicBool::new(false));
     let (samples, restarting) = Default::default();
     let mut run = Run { cluster, began: Instant::now(), samples, restarting, interrupted };
     let tally = floods::Tally::default();
     std::thread::scope(|scope| {
         witnesses.spawn(scope, is_over);
+        if let Some(collections) = &collections {
+            scope.spawn(|| collections.keep_changing(is_over));
+        }
         floods::spawn(scope, &flood_ports, plan.stock, &tally, is_over);
         let done = run.operate(plan).inspect_err(|_| run.save_metrics());
         is_over.store(true, Relaxed);
@@ -178,6 +192,9 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
         0.0,
     )];
     figures.extend(witnesses.figures()?.into_iter().chain(tally.figures()));
+    if let Some(collections) = &collections {
+        figures.extend(collections.figures("at the end")?);
+    }
     client.close();
 
     if let Some(backup) = backup {
@@ -187,6 +204,9 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
         let Stock { keys, messages, .. } = plan.stock.count_lost(&ports.client(DEADLINE)?)?;
         let lost = (keys + messages) as f64;
         figures.push(Figure::at_most("keys and messages lost in the restore", lost, 0.0));
+        if let Some(collections) = &collections {
+            figures.extend(collections.figures("after the restore")?);
+        }
     }
 
     figures.extend(usage::figures(&run.samples, plan));
@@ -196,6 +216,15 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
         0.0,
     ));
     Ok(figures)
+}
+
+/// Forbids the eviction of the stock's keys.
+fn protect_stock(cluster: &Cluster) -> Result<()> {
+    let admin = cluster.servers().config().deadline(DEADLINE).connect()?;
+    let namespaces = admin.cache().namespaces();
+    namespaces.set_with(stock::NAMESPACE, Policy::DEFAULT, OnFull::Refuse).wait()?;
+    admin.close();
+    Ok(())
 }
 
 impl Run<'_> {

@@ -16,11 +16,15 @@ use std::net::TcpListener;
 use wait::TIMEOUT;
 use wire::auth::{Permission, Quota, Verb};
 use wire::cache::ops::{Keyed, Op};
+use wire::cache::steps::collections::{self, Call, Kind};
 use wire::cache::steps::{Action, Key, Step};
 use wire::catalog::{self, Message, Value};
 use wire::message::{CachePut, SessionOpen};
 use wire::queues::{Draft, Row};
 use wire::{Code, batch};
+
+const IS_READY: Call<'_> =
+    Call { op: collections::Op::IsReady, kind: Kind::List, others: &[], operands: &[] };
 
 /// The access rule that the test expects for a kind of request: which callers may send it.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -58,13 +62,14 @@ fn expectation(name: &str) -> Expectation {
         "QueueSubscribe" => Needs(&[QueueManage, QueuePop]),
         "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
         "CacheGet" | "CacheRead" | "CacheFetch" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck"
-        | "CacheShow" | "CacheAskOwner" | "CacheFetchIn" | "CacheQueries" => Needs(&[CacheRead]),
+        | "CacheShow" | "CacheAskOwner" | "CacheFetchIn" | "CacheQueries" | "CacheAwait" => Needs(&[CacheRead]),
         "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
         | "CacheUpdate" | "CacheOnce" | "CacheApply" | "CacheCommands" | "CacheScripts" => Needs(&[CacheWrite]),
         "CacheExecute" | "CacheHold" => Needs(&[CacheRead, CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" | "CacheSetAutoEviction" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting"
         | "CacheAutoEvicting" => Filtered(&[CacheRead]),
+        "ChannelWatch" => Filtered(&[ChannelSubscribe]),
         "UsageList" => Filtered(&[QueueInspect]),
         "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
         "Status" | "ClusterRead" | "ClientList" => Needs(&[ClusterRead]),
@@ -150,7 +155,11 @@ impl Examples {
                 ops
             }
             (request, "steps") => {
-                let action = if request == "CacheQueries" { Action::Get } else { Action::Delete };
+                let action = match request {
+                    "CacheQueries" => Action::Get,
+                    "CacheAwait" => Action::Collection(IS_READY),
+                    _ => Action::Delete,
+                };
                 let mut steps = Vec::new();
                 Step { joins: false, ..Step::joined(Key::named(b"a/{name}"), action) }
                     .write(&mut steps);

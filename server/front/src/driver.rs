@@ -3,7 +3,7 @@
 use client_core::core::Settings;
 use lua::Script;
 use resp::staged::Support;
-use resp::{Command, Protocol, Reply, Spec};
+use resp::{Command, Pattern, Protocol, Reply, Spec};
 use std::time::Duration;
 use wire::auth::{PrincipalId, Rights};
 use wire::cache::redis::Epoch;
@@ -47,6 +47,22 @@ pub struct Login {
     pub rights: Option<Rights>,
 }
 
+/// A channel or a pattern to which a connection subscribes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Topic {
+    /// True for a pattern.
+    pub is_pattern: bool,
+    /// Its text.
+    pub name: Box<[u8]>,
+}
+
+impl Topic {
+    /// Parses the topic, if it is a pattern.
+    pub fn pattern(&self) -> Option<Pattern> {
+        self.is_pattern.then(|| Pattern::new(&self.name).expect("a name is short enough"))
+    }
+}
+
 /// The driver's part of a connection. No method may block.
 pub trait Guest {
     /// Sets the memory that the connection's buffers take, in bytes.
@@ -66,6 +82,15 @@ pub trait Guest {
 
     /// Records the selection of a database.
     fn on_selected(&mut self, database: u8);
+
+    /// Records that a command has begun to wait, or has ended after that.
+    fn on_blocked(&mut self, is_blocked: bool);
+
+    /// Records that a subscription has begun or ended.
+    fn on_subscribed(&mut self, topic: &Topic, is_subscribed: bool);
+
+    /// The number of the node's subscriptions to which a message on `channel` would go.
+    fn count_receivers(&self, channel: &[u8]) -> u32;
 
     /// Records that a command lacked a permission.
     fn on_denied(&mut self, denial: &str);

@@ -12,6 +12,9 @@
 //! A shard may run only the first parts of a batch. The others go back to their connections, which
 //! send them again when they have room for the replies.
 //!
+//! A blocked command waits in its shard between its attempts. Subscribers get their messages from
+//! their tenant's *feed*, which polls all shards.
+//!
 //! The driver runs whatever needs another thread: a connection's [`Errand`], such as a login or
 //! `KEYS`, and an [`Emulation`] of parts that no shard can take in one entry.
 //!
@@ -28,7 +31,7 @@ mod tenant;
 
 pub use client_core::core;
 pub use connection::{Connection, OUTPUT_BYTES_MAX, SLOW};
-pub use driver::{Emulation, Errand, Finished, Guest, Id, Login, Setup, Ticket, View};
+pub use driver::{Emulation, Errand, Finished, Guest, Id, Login, Setup, Ticket, Topic, View};
 pub use tenant::{Ask, Tenant};
 
 use client_core::core::{LinkId, Moment};
@@ -80,7 +83,9 @@ impl<G: Guest, L: Default> Front<G, L> {
 
     /// Removes a connection. Its parts that are in flight may still take effect.
     pub fn remove(&mut self, id: Id) -> Option<Connection<G>> {
-        self.connections.remove(id)
+        let mut connection = self.connections.remove(id)?;
+        connection.on_removed(id, &mut self.tenants);
+        Some(connection)
     }
 
     /// Returns a connection, unless it has been removed.

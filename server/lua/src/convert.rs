@@ -121,8 +121,16 @@ impl Converter<'_> {
             (Reply::Null | Reply::NullArray, Resp2) => Ok(Value::Boolean(false)),
             (Reply::Null | Reply::NullArray, Resp3) => Ok(Value::Nil),
             (Reply::Array(items), _) | (Reply::Set(items), Resp2) => self.array(items.iter()),
-            (Reply::Map(pairs), Resp2) => self.array(pairs.iter().flat_map(|(k, v)| [k, v])),
-            (Reply::Map(pairs), Resp3) => self.keyed(&tags.map, pairs.iter().map(|(k, v)| (k, v))),
+            (Reply::Pairs(pairs), Resp3) | (Reply::Streams(pairs), Resp2) => {
+                let nested = pairs.iter().map(|(k, v)| self.array([k, v].into_iter()));
+                self.lua.create_sequence_from(nested.collect::<Result<Vec<_>>>()?).map(Value::Table)
+            }
+            (Reply::Map(pairs) | Reply::Pairs(pairs), Resp2) => {
+                self.array(pairs.iter().flat_map(|(k, v)| [k, v]))
+            }
+            (Reply::Map(pairs) | Reply::Streams(pairs), Resp3) => {
+                self.keyed(&tags.map, pairs.iter().map(|(k, v)| (k, v)))
+            }
             (Reply::Set(items), Resp3) => {
                 self.keyed(&tags.set, items.iter().map(|item| (item, &Reply::Boolean(true))))
             }

@@ -1,13 +1,15 @@
-//! `DBSIZE` and the flushes, where their time does not depend on the number of keys. They need
-//! feature level 24.
+//! `DBSIZE` and the flushes, where their time does not depend on the number of keys, and the types
+//! of listed keys. They need feature level 24.
 
-use crate::{Reply, Shards, errors};
+use crate::{Fault, Reply, Shards, errors, lone_step, next_result};
 use std::ops::Range;
 use wire::Call;
+use wire::bytes::Reader;
 use wire::cache::redis::{Epoch, KeyLayout, Usage};
-use wire::cache::steps::results::{Row, Status};
-use wire::cache::steps::{Action, Key, Step};
+use wire::cache::steps::Action;
+use wire::cache::steps::results::{Description, Row, Status};
 use wire::layout::Layout;
+use wire::limits::APPLY_OPS_MAX;
 use wire::message::{CacheCommands, CacheQueries, CacheRequest, CacheUsage};
 
 /// Returns the number of a database's keys, as its shards have counted them. `layout` returns the
@@ -41,6 +43,32 @@ pub async fn count_keys(
             return Ok(count);
         }
     }
+}
+
+/// Passes the index of each of a shard's stored keys to `each`, with its description if it exists.
+///
+/// # Errors
+/// If a request fails.
+pub async fn describe_each(
+    shards: &impl Shards,
+    epoch: Epoch,
+    names: &[impl AsRef<[u8]>],
+    mut each: impl FnMut(usize, Option<Description<'_>>),
+) -> Result<(), Fault> {
+    let mut at = 0;
+    while let Some(first) = names.get(at) {
+        let asked = names[at..].iter().take(APPLY_OPS_MAX);
+        let steps = &Vec::from_iter(asked.flat_map(|it| lone_step(it.as_ref(), Action::Describe)));
+        let request = CacheQueries { epoch: epoch.0, name: first.as_ref(), steps };
+        let (_, rows) = shards.request(None, CacheRequest::CacheQueries(request)).await?;
+
+        for row in Row::each(&rows) {
+            let row = row.map_err(|_| Fault::unreadable())?;
+            each(at, Description::of(next_result(&mut Reader::new(row.results))));
+            at += 1;
+        }
+    }
+    Ok(())
 }
 
 async fn count_in(
@@ -94,10 +122,4 @@ pub async fn flush(shards: &impl Shards, epoch: Epoch, databases: Range<u8>) -> 
         Some(error) if has_flushed && !errors::is_timeout(&error) => Err(errors::in_part(&error)),
         Some(error) => Err(error),
     }
-}
-
-fn lone_step(name: &[u8], action: Action<'_>) -> Vec<u8> {
-    let mut steps = Vec::new();
-    Step { joins: false, ..Step::joined(Key::named(name), action) }.write(&mut steps);
-    steps
 }

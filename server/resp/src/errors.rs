@@ -14,6 +14,30 @@ const fn error(text: &'static str) -> Reply {
 pub const SYNTAX: Reply = error("ERR syntax error");
 /// The error for an argument or a value that is not an integer.
 pub const NOT_INTEGER: Reply = error("ERR value is not an integer or out of range");
+/// The error for an argument or a value that is not a number.
+pub const NOT_FLOAT: Reply = error("ERR value is not a valid float");
+/// The errors for a timeout that is no number of milliseconds, or is negative.
+pub const INVALID_TIMEOUT: Reply = error("ERR timeout is not an integer or out of range");
+/// See [`INVALID_TIMEOUT`].
+pub const NEGATIVE_TIMEOUT: Reply = error("ERR timeout is negative");
+/// The error for a key of another type than its command needs.
+pub const WRONG_TYPE: Reply =
+    error("WRONGTYPE Operation against a key holding the wrong kind of value");
+/// The error for collections and channels in a cluster whose shards run no steps.
+pub const NEEDS_STEPS: Reply =
+    error("ERR collections and channels need feature level 24. Upgrade every node");
+/// The error for a group with collections that exceeds what a shard runs at once.
+pub const COLLECTIONS_TOO_LARGE: Reply = error(
+    "ERR the command is too large, and nothing was changed. A command or transaction on collections may change about 100,000 elements (50,000 of sorted sets), pass over 2 million, send 16 MiB and return 32 MiB. A script may write 1 MiB and return 1 MiB. Use smaller ranges, or a scan",
+);
+/// The error for an operation on collections that exceeds one request.
+pub const ELEMENT_TOO_LARGE: Reply = error(
+    "ERR string exceeds maximum allowed size (1 MiB for an element with its key and field, for a stream's entry, and for the arguments of a read)",
+);
+/// The error for a command on several collections that could be in different shards.
+pub const TAGS_DIFFER: Reply = error(
+    "CROSSSLOT Keys in request don't hash to the same slot. Give them one {tag}, or use the single layout: tercet cluster resp-layout single",
+);
 /// The error for a write that would make a value too large.
 pub const VALUE_TOO_LARGE: Reply = error("ERR string exceeds maximum allowed size (1 MiB)");
 /// The error for a value that leaves no room for the header of its [abbreviated key](crate::key).
@@ -76,11 +100,22 @@ pub fn of_failure(failure: Failure) -> Reply {
     match failure {
         Failure::NotInteger => NOT_INTEGER,
         Failure::Overflow => error("ERR increment or decrement would overflow"),
-        Failure::NotFloat => error("ERR value is not a valid float"),
+        Failure::NotFloat => NOT_FLOAT,
         Failure::NotFinite => error("ERR increment would produce NaN or Infinity"),
         Failure::TooLarge => VALUE_TOO_LARGE,
         Failure::TooLargeWithHeader => ENTRY_TOO_LARGE,
         Failure::Absent => error("ERR no such key"),
+        Failure::WrongType => WRONG_TYPE,
+        Failure::FieldNotInteger => error("ERR hash value is not an integer"),
+        Failure::FieldNotFloat => error("ERR hash value is not a float"),
+        Failure::ScoreNotNumber => error("ERR resulting score is not a number (NaN)"),
+        Failure::OutOfRange => error("ERR index out of range"),
+        Failure::IdTooSmall => error(
+            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+        ),
+        Failure::IdsExhausted => {
+            error("ERR The stream has exhausted the last possible ID, unable to add more items")
+        }
     }
 }
 
@@ -153,6 +188,7 @@ pub fn explained(reply: Reply, explanation: &[u8]) -> Reply {
 pub fn of_code(code: Code, text: &str) -> Reply {
     let word = match code {
         Code::BatchApart => return MOVED,
+        Code::WrongType => return WRONG_TYPE,
         Code::OutcomeUnknown | Code::SessionUnknown => "TIMEOUT",
         Code::NotReady | Code::LayoutChanged => "LOADING",
         Code::OverBudget | Code::StateFull | Code::NamespaceFull => "OOM",
@@ -183,7 +219,27 @@ pub(crate) fn unknown_command(args: &[&[u8]]) -> Reply {
         shown += &format!("'{}' ", quote(arg));
     }
     let name = quote(args[0]);
-    Reply::error(format!("ERR unknown command '{name}', with args beginning with: {shown}"))
+    let note = left_out(args[0]);
+    Reply::error(format!("ERR unknown command '{name}', with args beginning with: {shown}{note}"))
+}
+
+/// A note on a command whose feature Tercet leaves out. It is empty for any other.
+pub(crate) fn left_out(command: &[u8]) -> String {
+    // Each name is the beginning of one or more commands.
+    const FEATURES: [(&str, &str); 7] = [
+        ("geospatial commands", "geo"),
+        ("bitmaps", "bit getbit setbit"),
+        ("HyperLogLog", "pf"),
+        ("functions", "fcall"),
+        ("modules", "module json. ft. ts. bf. cf. cms. topk. tdigest."),
+        ("cluster mode", "cluster asking readonly readwrite spublish ssubscribe sunsubscribe"),
+        ("consumer groups", "xgroup xreadgroup xack xpending xclaim xautoclaim"),
+    ];
+
+    let command = quote(command).to_ascii_lowercase();
+    let has_it = |(_, names): &(&str, &str)| names.split(' ').any(|it| command.starts_with(it));
+    let feature = FEATURES.into_iter().find(has_it);
+    feature.map(|(name, _)| format!("(Tercet has no {name})")).unwrap_or_default()
 }
 
 const QUOTED_BYTES_MAX: usize = 128;

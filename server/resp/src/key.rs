@@ -12,7 +12,7 @@
 //! key's hash tag ends after them, the start also has the tag, so that it still selects the shard.
 //! A tag of over 256 bytes is itself abbreviated.
 
-use crate::Reply;
+use crate::{Pattern, Reply};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use wire::cache::steps;
@@ -111,6 +111,12 @@ pub fn of_entry<'a>(prefix: &[u8], name: &'a [u8], entry: &'a [u8]) -> &'a [u8] 
         .and_then(|(length, rest)| rest.get(..u16::from_le_bytes(*length).into()));
     key.filter(|key| Key::new(prefix, key).is_ok_and(|it| it.name == name))
         .unwrap_or(&name[prefix.len()..])
+}
+
+/// Returns the key prefix to list for `pattern`: the database's `prefix`, followed by the literal
+/// start of the pattern.
+pub fn narrowed(prefix: &[u8], pattern: &Pattern) -> Vec<u8> {
+    prefix.iter().copied().chain(pattern.prefix().take(KEPT_BYTES)).collect()
 }
 
 /// Returns [`MARK`] and the SHA-256 of `text`, in hexadecimal.

@@ -16,11 +16,11 @@
 //! The last three reach the cluster through the trait [`Shards`], which the server and the
 //! simulator implement.
 
+mod blocking;
 mod command;
 pub mod convert;
 pub mod databases;
 pub mod errors;
-mod glob;
 pub mod key;
 mod number;
 mod parse;
@@ -34,15 +34,17 @@ pub mod staged;
 #[cfg(test)]
 mod tests;
 
+pub use blocking::{Blocking, Readiness};
 pub use command::{
     Args, COMMANDS, Command, Eval, Flag, Hello, Keyspace, ReplyMode, ScriptCommand, Spec,
+    Subscription,
 };
-pub use glob::Pattern;
 pub use key::Key;
+pub use keyspace::Pattern;
 pub use number::format_double;
 pub use parse::{Frame, Parser, WORD_BYTES};
-pub use plan::{Context, Plan, Traits, Unit, decoded};
-pub use reply::{Protocol, Reply, array_header};
+pub use plan::{Context, Plan, Traits, Unit, decoded, lone_step};
+pub use reply::{Protocol, Reply, array_header, push};
 pub use script::GROUP_BYTES_MAX;
 pub use shape::{Form, Shape, next as next_result};
 pub use shards::{Fault, Shards};
@@ -51,3 +53,13 @@ pub use shortcut::Shortcut;
 /// The Redis version that the port reports. Client libraries use it to decide which commands they
 /// can send.
 pub const VERSION: &str = "7.2.4";
+
+/// Parses a client's pattern.
+///
+/// # Errors
+/// The reply if it is too long.
+pub fn pattern(text: &[u8]) -> Result<Pattern, Reply> {
+    let too_long =
+        || Reply::error(format!("ERR a pattern has at most {} bytes", Pattern::BYTES_MAX));
+    Pattern::new(text).ok_or_else(too_long)
+}

@@ -1,10 +1,12 @@
 //! The steps into which commands on keys are translated.
 
-use crate::{Key, Reply, errors};
+use crate::{Args, Key, Reply, errors};
 use wire::auth::{Need, Rights};
 use wire::cache::redis::KeyLayout;
+use wire::cache::steps::collections::{Call, Kind, Op, Operands, put_other_key};
 use wire::cache::steps::{self, Action, Step};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use wire::name::tag;
 
 /// The capacity that a reused buffer keeps, in bytes.
 const KEPT_BYTES: usize = 64 << 10;
@@ -18,8 +20,11 @@ pub struct Plan {
     pub context: Context,
     encoded: Vec<u8>,
     units: Vec<Unit>,
-    /// A buffer for a key's stored name.
+    /// Buffers for a key's stored name, and for the operands of an operation on collections.
     name: Vec<u8>,
+    operands: Operands,
+    /// The number of seeds that have been drawn.
+    seeds: u64,
 }
 
 /// Steps that must take effect together.
@@ -42,6 +47,8 @@ pub struct Traits {
     pub writes: bool,
     /// True if one is a script.
     pub has_script: bool,
+    /// True if one uses a collection or a channel.
+    pub needs_shard: bool,
 }
 
 /// The connection state and the time that are needed to parse a command.
@@ -182,6 +189,84 @@ impl Plan {
         Ok(())
     }
 
+    /// Adds an operation on the collections of Redis keys. `write` appends its operands.
+    #[inline]
+    pub(crate) fn add_call(
+        &mut self,
+        place: Place,
+        kind: Kind,
+        op: Op,
+        keys: Args<'_>,
+        write: impl FnOnce(&mut Operands) -> Result<(), Reply>,
+    ) -> Result<(), Reply> {
+        let mut operands = std::mem::take(&mut self.operands);
+        operands.0.clear();
+        write(&mut operands)?;
+
+        let others = if keys.len() > 1 { self.other_keys(keys)? } else { Vec::new() };
+        let call = Call { op, kind, others: &others, operands: &operands.0 };
+        self.add(place, keys[0], Action::Collection(call))?;
+
+        operands.0.clear();
+        operands.0.shrink_to(KEPT_BYTES);
+        self.operands = operands;
+        Ok(())
+    }
+
+    /// Encodes all but the first of an operation's keys.
+    fn other_keys(&self, keys: Args<'_>) -> Result<Vec<u8>, Reply> {
+        let first = self.context.key(keys[0])?;
+        let mut encoded = Vec::new();
+        for key in &keys[1..] {
+            let key = self.context.key(key)?;
+            if tag(&key) != tag(&first) {
+                return Err(errors::TAGS_DIFFER);
+            }
+            put_other_key(&mut encoded, key.stored());
+        }
+        Ok(encoded)
+    }
+
+    /// Adds a unit that publishes a message. It runs in the shard of the plan's first key, so that
+    /// it commits with that key, or else in that of the database's prefix.
+    pub(crate) fn add_message(&mut self, channel: &[u8], message: &[u8]) {
+        let is_first = self.encoded.is_empty();
+        let name = if is_first { self.context.prefix() } else { steps::first_name(&self.encoded) };
+        let key = name.to_vec();
+        self.add_stored(
+            Place::First,
+            steps::Key::named(&key),
+            Action::Publish { channel, message },
+        );
+    }
+
+    /// Moves the messages that precede all commands on keys to the shard of the first such key.
+    pub fn keep_messages_with_keys(&mut self) {
+        let is_message = |step: &Step<'_>| matches!(step.action, Action::Publish { .. });
+        if !self.steps().next().is_some_and(|first| is_message(&first)) {
+            return;
+        }
+
+        let encoded = self.take_encoded();
+        let units = std::mem::take(&mut self.units);
+        let home = decoded(&encoded).find(|it| !is_message(it)).map(|it| it.key);
+        let mut start = 0;
+        for Unit { end, traits } in units {
+            for step in decoded(&encoded[std::mem::replace(&mut start, end)..end]) {
+                let key = home.filter(|_| is_message(&step)).unwrap_or(step.key);
+                Step { key, ..step }.write(&mut self.encoded);
+            }
+            self.units.push(Unit { end: self.encoded.len(), traits });
+        }
+    }
+
+    /// Returns the seed for a command that draws elements at random. It is part of the command's
+    /// step, so that all replicas draw the same ones.
+    pub(crate) fn next_seed(&mut self) -> u64 {
+        self.seeds += 1;
+        self.context.now_us.cast_unsigned() ^ self.seeds.rotate_right(16)
+    }
+
     /// Adds a step on a cache key.
     #[inline]
     pub(crate) fn add_stored(&mut self, place: Place, key: steps::Key<'_>, action: Action<'_>) {
@@ -195,6 +280,7 @@ impl Plan {
             results: action.has_result().into(),
             writes: action.writes() || script.is_some_and(|it| !it.is_read_only),
             has_script: script.is_some(),
+            needs_shard: action.needs_shard(),
         };
 
         let end = self.encoded.len();
@@ -217,6 +303,7 @@ impl Traits {
             results: self.results + other.results,
             writes: self.writes || other.writes,
             has_script: self.has_script || other.has_script,
+            needs_shard: self.needs_shard || other.needs_shard,
         }
     }
 }
@@ -225,4 +312,11 @@ impl Traits {
 #[inline]
 pub fn decoded(encoded: &[u8]) -> impl Iterator<Item = Step<'_>> {
     steps::each(encoded).map(|step| step.expect("the steps were validated"))
+}
+
+/// Encodes a group of one step on a cache key.
+pub fn lone_step(name: &[u8], action: Action<'_>) -> Vec<u8> {
+    let mut steps = Vec::new();
+    Step { joins: false, ..Step::joined(steps::Key::named(name), action) }.write(&mut steps);
+    steps
 }

@@ -2,6 +2,7 @@
 
 use crate::format_double;
 use bytes::Bytes;
+use wire::cache::steps::results::ArrayForm;
 
 /// The version of the protocol that a connection speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -32,6 +33,10 @@ pub enum Reply {
     Array(Vec<Reply>),
     /// Pairs of keys and values. In RESP2, they are encoded as a flat array.
     Map(Vec<(Reply, Reply)>),
+    /// A sequence of pairs. In RESP2, they are encoded as a flat array.
+    Pairs(Vec<(Reply, Reply)>),
+    /// The keys of streams with their entries: a map, or in RESP2 an array of pairs.
+    Streams(Vec<(Reply, Reply)>),
     /// An unordered list. In RESP2, it is encoded as an array.
     Set(Vec<Reply>),
     /// A floating-point number. In RESP2, it is encoded as a byte string.
@@ -86,7 +91,9 @@ impl Reply {
             | Reply::Encoded(bytes)
             | Reply::Verbatim(_, bytes) => bytes.len(),
             Reply::Array(items) | Reply::Set(items) => items.iter().map(Reply::size).sum(),
-            Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.size() + value.size()).sum(),
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Streams(pairs) => {
+                pairs.iter().map(|(key, value)| key.size() + value.size()).sum()
+            }
             _ => 0,
         };
         size_of::<Reply>() + content
@@ -109,16 +116,9 @@ impl Reply {
                 list(b'*', items, protocol, out);
             }
             (Reply::Set(items), Resp3) => list(b'~', items, protocol, out),
-            (Reply::Map(pairs), _) => {
-                match protocol {
-                    Resp2 => header(b'*', pairs.len() * 2, out),
-                    Resp3 => header(b'%', pairs.len(), out),
-                }
-                for (key, value) in pairs {
-                    key.encode(protocol, out);
-                    value.encode(protocol, out);
-                }
-            }
+            (Reply::Map(pairs), _) => encode_pairs(ArrayForm::Map, pairs, protocol, out),
+            (Reply::Pairs(pairs), _) => encode_pairs(ArrayForm::Pairs, pairs, protocol, out),
+            (Reply::Streams(pairs), _) => encode_pairs(ArrayForm::Streams, pairs, protocol, out),
             (Reply::Double(number), Resp2) => bulk(format_double(*number).as_bytes(), out),
             (Reply::Double(number), Resp3) => line(b',', format_double(*number).as_bytes(), out),
             (Reply::Boolean(truth), Resp2) => header(b':', u8::from(*truth), out),
@@ -165,4 +165,38 @@ pub(crate) fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
 fn list(kind: u8, items: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
     header(kind, items.len(), out);
     items.iter().for_each(|item| item.encode(protocol, out));
+}
+
+/// Encodes the start of an array of `count` items. Returns true if each pair of them must then be
+/// encoded as an array of its own.
+#[inline]
+pub(crate) fn begin(form: ArrayForm, count: usize, protocol: Protocol, out: &mut Vec<u8>) -> bool {
+    use Protocol::{Resp2, Resp3};
+    let nests_pairs =
+        matches!((form, protocol), (ArrayForm::Pairs, Resp3) | (ArrayForm::Streams, Resp2));
+    match (form, protocol) {
+        _ if nests_pairs => header(b'*', count / 2, out),
+        (ArrayForm::Map | ArrayForm::Streams, Resp3) => header(b'%', count / 2, out),
+        (ArrayForm::Set, Resp3) => header(b'~', count, out),
+        _ => header(b'*', count, out),
+    }
+    nests_pairs
+}
+
+fn encode_pairs(form: ArrayForm, pairs: &[(Reply, Reply)], protocol: Protocol, out: &mut Vec<u8>) {
+    let nests_pairs = begin(form, 2 * pairs.len(), protocol, out);
+    for (key, value) in pairs {
+        if nests_pairs {
+            array_header(2, out);
+        }
+        key.encode(protocol, out);
+        value.encode(protocol, out);
+    }
+}
+
+/// Encodes a message to a subscriber: its words, and then the replies in `last`.
+pub fn push(words: &[&[u8]], last: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
+    header(if protocol == Protocol::Resp3 { b'>' } else { b'*' }, words.len() + last.len(), out);
+    words.iter().for_each(|word| bulk(word, out));
+    last.iter().for_each(|reply| reply.encode(protocol, out));
 }

@@ -3,7 +3,7 @@
 use crate::{Protocol, Reply, errors, reply};
 use bytes::Bytes;
 use wire::bytes::Reader;
-use wire::cache::steps::results::Value;
+use wire::cache::steps::results::{Array, ArrayForm, Description, Value};
 
 /// The rule that turns a command's results into its reply. If a step has failed, its error is the
 /// reply.
@@ -18,7 +18,7 @@ pub struct Shape {
 /// The form of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
-    /// The first result as a byte string, or null.
+    /// The first result.
     Value,
     /// An array of such values.
     Values,
@@ -32,9 +32,11 @@ pub enum Form {
     Ok,
     /// `OK`, or null if the last result is 0 or nil.
     OkIfSet,
-    /// The last result plus the size of the stored key, or null.
+    /// This number, whatever the results are.
+    Constant(u32),
+    /// The size in a description, plus that of the stored key, or null.
     Size(u16),
-    /// The name of the key's type.
+    /// The name of the type in a description.
     Type,
     /// A TTL or a time of expiry: `(remaining TTL in ms + from_ms) / unit_ms`.
     Time {
@@ -47,10 +49,11 @@ pub enum Form {
     Encoded,
 }
 
-/// A reply that is not an array, and may borrow from the results.
+/// A reply that one result has, and that may borrow from it.
 enum Scalar<'a> {
     Bulk(&'a [u8]),
     Encoded(&'a [u8]),
+    Array(Array<'a>),
     Other(Reply),
 }
 
@@ -111,11 +114,10 @@ impl Shape {
             (Form::Integer, _) => Reply::Integer(last.unwrap_or(0)),
             (Form::Sum, _) => Reply::Integer(sum),
             (Form::Count, _) => Reply::Integer(count),
-            (Form::OkIfSet, None | Some(0)) | (Form::Size(_), None) => Reply::Null,
+            (Form::Constant(number), _) => Reply::Integer(number.into()),
+            (Form::OkIfSet, None | Some(0)) => Reply::Null,
             (Form::Ok | Form::OkIfSet, _) => Reply::OK,
-            (Form::Size(key_bytes), Some(length)) => Reply::Integer(length + i64::from(key_bytes)),
-            (Form::Type, None) => Reply::status("none"),
-            (Form::Type, Some(_)) => Reply::status("string"),
+            (Form::Size(_) | Form::Type, _) => self.form.describe(first),
             (Form::Time { .. }, None) => Reply::Integer(-2),
             (Form::Time { .. }, Some(-1)) => Reply::Integer(-1),
             (Form::Time { from_ms, unit_ms }, Some(left_ms)) => {
@@ -126,12 +128,27 @@ impl Shape {
     }
 }
 
+impl Form {
+    #[inline(never)]
+    fn describe(self, result: Option<Value<'_>>) -> Reply {
+        match (self, result.and_then(Description::of)) {
+            (Form::Size(_), None) => Reply::Null,
+            (Form::Size(key_bytes), Some(it)) => {
+                Reply::Integer(it.bytes as i64 + i64::from(key_bytes))
+            }
+            (_, None) => Reply::status("none"),
+            (_, Some(it)) => Reply::Status(Bytes::copy_from_slice(it.type_name.as_bytes())),
+        }
+    }
+}
+
 impl Scalar<'_> {
     #[inline(always)]
     fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         match self {
             Scalar::Bulk(bytes) => reply::bulk(bytes, out),
             Scalar::Encoded(bytes) => out.extend_from_slice(bytes),
+            Scalar::Array(array) => encode_array(*array, protocol, out),
             Scalar::Other(reply) => reply.encode(protocol, out),
         }
     }
@@ -140,6 +157,7 @@ impl Scalar<'_> {
         match self {
             Scalar::Bulk(bytes) => Reply::Bulk(Bytes::copy_from_slice(bytes)),
             Scalar::Encoded(bytes) => Reply::Encoded(Bytes::copy_from_slice(bytes)),
+            Scalar::Array(array) => reply_of_array(array),
             Scalar::Other(reply) => reply,
         }
     }
@@ -155,6 +173,33 @@ pub fn next<'a>(results: &mut Reader<'a>) -> Value<'a> {
 fn value_of(value: Value<'_>) -> Scalar<'_> {
     match value {
         Value::Bytes(bytes) => Scalar::Bulk(bytes),
-        _ => Scalar::Other(Reply::Null),
+        Value::Nil | Value::Failed(_) => Scalar::Other(Reply::Null),
+        Value::Number(number) => Scalar::Other(Reply::Integer(number)),
+        Value::Score(score) => Scalar::Other(Reply::Double(score)),
+        Value::Array(Array { form: ArrayForm::Missing, .. }) => Scalar::Other(Reply::NullArray),
+        Value::Array(array) => Scalar::Array(array),
+    }
+}
+
+#[inline(never)]
+fn encode_array(array: Array<'_>, protocol: Protocol, out: &mut Vec<u8>) {
+    let nests_pairs = reply::begin(array.form, array.count as usize, protocol, out);
+    for (at, item) in array.items().enumerate() {
+        if nests_pairs && at % 2 == 0 {
+            reply::array_header(2, out);
+        }
+        value_of(item).encode(protocol, out);
+    }
+}
+
+fn reply_of_array(array: Array<'_>) -> Reply {
+    let mut items = array.items().map(|item| value_of(item).into_reply());
+    let mut pairs = || std::iter::from_fn(|| items.next().zip(items.next())).collect();
+    match array.form {
+        ArrayForm::Map => Reply::Map(pairs()),
+        ArrayForm::Pairs => Reply::Pairs(pairs()),
+        ArrayForm::Streams => Reply::Streams(pairs()),
+        ArrayForm::Set => Reply::Set(items.collect()),
+        ArrayForm::List | ArrayForm::Missing => Reply::Array(items.collect()),
     }
 }

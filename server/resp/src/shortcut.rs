@@ -117,6 +117,7 @@ impl Shortcut {
                 let error = errors::of_failure(failure);
                 return Reply::error([error.error_text().unwrap_or_default(), position].concat());
             }
+            (None, Some(Value::Failed(failure))) => return errors::of_failure(failure),
             (Some((Value::Number(sum), _)), _) => {
                 (Case::Present(has_written, sum.cmp(&limit)), sum)
             }

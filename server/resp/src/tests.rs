@@ -5,7 +5,7 @@ use crate::script::{self, Call, Interpreter, Purpose, ScriptHost};
 use crate::{Command, Context, Plan, Protocol, Reply, Spec, decoded};
 use bytes::Bytes;
 use keyspace::job::{self, Effects, Job, Request};
-use keyspace::{Budget, Entries, Group, MILLISECOND, Stored};
+use keyspace::{Budget, Collection, Entries, Group, MILLISECOND, Stored};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,10 +50,11 @@ impl Store {
             let kept = entry.as_ref().map_or(&[][..], |it| &it.value[..draft.kept]);
             let value = [kept, &draft.tail].concat();
             self.mark += 1;
-            *entry = draft.exists().then_some(Stored {
+            *entry = draft.exists().then_some(job::Entry {
                 version: self.mark,
                 deadline: draft.deadline,
                 value,
+                collection: draft.collection.as_deref().cloned(),
             });
         }
         results
@@ -141,8 +142,12 @@ impl Entries for Store {
     }
 
     fn get(&self, at: usize) -> Option<Stored<&[u8]>> {
-        let Stored { version, deadline, value } = self.slots[at].1.as_ref()?;
+        let job::Entry { version, deadline, value, .. } = self.slots[at].1.as_ref()?;
         Some(Stored { version: *version, deadline: *deadline, value })
+    }
+
+    fn collection(&self, at: usize) -> Option<&Collection> {
+        self.slots[at].1.as_ref()?.collection.as_ref()
     }
 
     fn on_read(&self, _: usize, _: &[u8]) {}
@@ -266,8 +271,8 @@ fn commands_reply_as_in_redis() {
     for (line, expected) in SESSION {
         assert_eq!(text(&store.run(line)), *expected, "{line}");
     }
-    let unknown = "-ERR unknown command 'HSET', with args beginning with: 'a  +OK'";
-    assert_eq!(text(&store.run("HSET a\r\n+OK")), unknown);
+    let unknown = "-ERR unknown command 'HSAT', with args beginning with: 'a  +OK'";
+    assert_eq!(text(&store.run("HSAT a\r\n+OK")), unknown);
     assert_eq!(text(&store.run("COMMAND GETKEYS MSET a 1 b 2")), "*2 $1 a $1 b");
     assert!(store.run(&"COMMAND GETKEYS ".repeat(100_000)).is_error());
 }

@@ -3,12 +3,13 @@
 use crate::telemetry::status::Gathered;
 use node::data_plane::counters::{BUCKETS, Histogram};
 use std::collections::BTreeMap;
-use wire::message::{CacheFollow, CacheWatch, LockWatch};
+use wire::message::{CacheAwait, CacheFollow, CacheWatch, ChannelWatch, LockWatch};
 use wire::request::Family;
 
 /// The long-poll requests. They are left out of the latency histograms, because their duration says
 /// nothing about the node's speed.
-const LONG_POLLS: [wire::Kind; 3] = [LockWatch::KIND, CacheWatch::KIND, CacheFollow::KIND];
+const LONG_POLLS: [wire::Kind; 5] =
+    [LockWatch::KIND, CacheWatch::KIND, CacheFollow::KIND, CacheAwait::KIND, ChannelWatch::KIND];
 
 /// A histogram in which bucket `i` counts values in `2^(i-1)..2^i`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -221,7 +221,8 @@ pub fn status_of(code: Code) -> StatusCode {
         | TopicChanged | TopicInUse | NodeKnown | LastNode | NodeInUse | NodesFull | NodeBehind => {
             StatusCode::CONFLICT
         }
-        LayoutChanged | HoldEnded | SubscriptionOwned | SubscriptionsFull => StatusCode::CONFLICT,
+        LayoutChanged | HoldEnded | WrongType => StatusCode::CONFLICT,
+        SubscriptionOwned | SubscriptionsFull => StatusCode::CONFLICT,
         ChangeInProgress | Unaffordable | TooFewZones | SettingInvalid => StatusCode::CONFLICT,
         VersionMismatch | GuardStale => StatusCode::PRECONDITION_FAILED,
         TooLarge | OverBudget | SendTooWide => StatusCode::PAYLOAD_TOO_LARGE,

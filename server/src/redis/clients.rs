@@ -7,11 +7,11 @@ use crate::telemetry::status::RedisCounters;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use engine::share::Fill;
-use resp::{Protocol, Reply, errors};
+use resp::{COMMANDS, Protocol, Reply, Spec, errors};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use wire::cache::ops::parse_integer;
@@ -39,6 +39,8 @@ struct Client {
     addresses: [SocketAddr; 2],
     since: Instant,
     commands: AtomicU64,
+    /// The position of its last command in [`COMMANDS`].
+    last_command: AtomicUsize,
     /// A channel that `CLIENT KILL` closes to end the connection. Nothing is sent on it.
     kill: Sender<!>,
     details: Mutex<Details>,
@@ -52,6 +54,9 @@ struct Details {
     user: String,
     database: u8,
     protocol: Protocol,
+    is_blocked: bool,
+    /// The number of its subscriptions to channels, and to patterns.
+    subscriptions: [usize; 2],
 }
 
 /// A connection's entry in `Clients`. Dropping it removes the entry.
@@ -71,12 +76,22 @@ impl Entry {
 
     /// Counts a command. No atomic addition is needed, because one thread serves the connection.
     #[inline]
-    pub fn count(&self) {
+    pub fn count(&self, spec: &Spec) {
+        self.0.last_command.store(spec.index(), Relaxed);
         self.0.commands.store(self.0.commands.load(Relaxed) + 1, Relaxed);
     }
 
     pub fn set_database(&self, database: u8) {
         lock(&self.0.details).database = database;
+    }
+
+    pub fn set_blocked(&self, is_blocked: bool) {
+        lock(&self.0.details).is_blocked = is_blocked;
+    }
+
+    pub fn count_subscription(&self, is_pattern: bool, change: isize) {
+        let count = &mut lock(&self.0.details).subscriptions[usize::from(is_pattern)];
+        *count = count.strict_add_signed(change);
     }
 
     /// The connection's remote address, and its name.
@@ -101,11 +116,23 @@ impl Clients {
         let id = self.counters.accepted.get();
         let (kill, killed) = async_channel::bounded(1);
         let (commands, details) = Default::default();
-        let client =
-            Arc::new(Client { id, addresses, since: Instant::now(), commands, kill, details });
+        let client = Arc::new(Client {
+            id,
+            addresses,
+            since: Instant::now(),
+            commands,
+            last_command: AtomicUsize::new(usize::MAX),
+            kill,
+            details,
+        });
         state.open.insert(id, Arc::clone(&client));
         self.counters.open.set(state.open.len() as u64);
         Some(Registration { clients: Arc::clone(self), client, killed })
+    }
+
+    /// The number of connections whose command waits for an element.
+    pub fn blocked(&self) -> usize {
+        lock(&self.state).open.values().filter(|it| lock(&it.details).is_blocked).count()
     }
 
     /// The number of commands that were answered since the node started.
@@ -185,11 +212,19 @@ impl Drop for Registration {
 impl Client {
     fn line(&self) -> String {
         let ([addr, laddr], id, age) = (self.addresses, self.id, self.since.elapsed().as_secs());
-        let Details { name, library, version, user, database, protocol } = &*lock(&self.details);
+        let details = lock(&self.details);
+        let Details { name, library, version, user, database, protocol, .. } = &*details;
+        let command = COMMANDS.get(self.last_command.load(Relaxed)).map_or("NULL", |it| it.name);
+        let [sub, psub] = details.subscriptions;
+        let flags = match details.is_blocked {
+            true => 'b',
+            false if sub + psub > 0 => 'P',
+            false => 'N',
+        };
         let (resp, commands) =
             (if *protocol == Protocol::Resp3 { 3 } else { 2 }, self.commands.load(Relaxed));
         format!(
-            "id={id} addr={addr} laddr={laddr} name={name} age={age} flags=N db={database} user={user} resp={resp} lib-name={library} lib-ver={version} tot-cmds={commands}\n"
+            "id={id} addr={addr} laddr={laddr} name={name} age={age} flags={flags} db={database} sub={sub} psub={psub} cmd={command} user={user} resp={resp} lib-name={library} lib-ver={version} tot-cmds={commands}\n"
         )
     }
 
@@ -204,8 +239,9 @@ impl Client {
             b"laddr" => self.addresses[1].to_string().as_bytes() == value,
             b"user" => lock(&self.details).user.as_bytes() == value,
             b"type" => match &value.to_ascii_lowercase()[..] {
-                b"normal" => true,
-                b"master" | b"replica" | b"slave" | b"pubsub" => false,
+                b"normal" => lock(&self.details).subscriptions == [0; 2],
+                b"pubsub" => lock(&self.details).subscriptions != [0; 2],
+                b"master" | b"replica" | b"slave" => false,
                 _ => {
                     return Err(Reply::error(format!(
                         "ERR Unknown client type '{}'",
@@ -218,8 +254,13 @@ impl Client {
     }
 }
 
-/// Runs the Redis `CLIENT` command.
-pub fn command(own: &Registration, permit: &Permit, args: &[Bytes]) -> Result<Reply, Reply> {
+/// Runs the Redis `CLIENT` command. `unblock` ends the wait of the client with an id, with a reply.
+pub fn command(
+    own: &Registration,
+    permit: &Permit,
+    args: &[Bytes],
+    unblock: impl FnOnce(u64, Reply),
+) -> Result<Reply, Reply> {
     let text = |text: String| Ok(Reply::Verbatim(*b"txt", text.into()));
     let lower: Vec<_> = args.iter().take(2).map(|it| it.to_ascii_lowercase()).collect();
     match (&lower[0][..], lower.get(1).map(|it| &it[..]), &args[1..]) {
@@ -259,9 +300,14 @@ pub fn command(own: &Registration, permit: &Permit, args: &[Bytes]) -> Result<Re
         // Both settings are no-ops: no connection is evicted, and by default no database evicts
         // keys.
         (b"no-evict" | b"no-touch", Some(b"on" | b"off"), [_]) => {}
-        // These replies are constant, because blocking commands and client tracking are not
-        // supported.
-        (b"unblock", _, [_] | [_, _]) => return Ok(Reply::Integer(0)),
+        (b"unblock", _, [id, mode @ ..]) if mode.len() <= 1 => {
+            let reply = reply_when_unblocked(mode.first())?;
+            let id = parse_integer(id).ok_or(errors::NOT_INTEGER)?.cast_unsigned();
+            let is_it = |it: &Arc<Client>| it.id == id && lock(&it.details).is_blocked;
+            let found = own.visible(permit).iter().any(is_it).then(|| unblock(id, reply));
+            return Ok(Reply::Integer(found.is_some().into()));
+        }
+        // These replies are constant, because client tracking is not supported.
         (b"getredir", _, []) => return Ok(Reply::Integer(-1)),
         (b"trackinginfo", _, []) => {
             let flags = Reply::Set(vec![Reply::bulk("off")]);
@@ -281,6 +327,14 @@ pub fn command(own: &Registration, permit: &Permit, args: &[Bytes]) -> Result<Re
         _ => return Err(errors::subcommand("client", &args[0])),
     }
     Ok(Reply::OK)
+}
+
+fn reply_when_unblocked(mode: Option<&Bytes>) -> Result<Reply, Reply> {
+    match mode.map(|it| it.to_ascii_lowercase()).as_deref() {
+        None | Some(b"timeout") => Ok(Reply::NullArray),
+        Some(b"error") => Ok(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")),
+        Some(_) => Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+    }
 }
 
 /// Closes the other connections that pass all filters, and returns their number.

@@ -9,7 +9,7 @@ use crate::telemetry::status::CommandCounts;
 use async_channel::Sender;
 use engine::ids::ConnId;
 use engine::time::Time;
-use front::{Emulation, Errand};
+use front::{Emulation, Errand, Topic};
 use lua::Script;
 use resp::{Reply, Spec};
 use std::sync::Arc;
@@ -129,13 +129,30 @@ impl front::Guest for Guest {
         self.client.set_database(database);
     }
 
+    fn on_blocked(&mut self, is_blocked: bool) {
+        self.client.set_blocked(is_blocked);
+    }
+
+    fn on_subscribed(&mut self, topic: &Topic, is_subscribed: bool) {
+        self.client.count_subscription(topic.is_pattern, if is_subscribed { 1 } else { -1 });
+        if is_subscribed {
+            self.port.channels.add(topic);
+        } else {
+            self.port.channels.remove(topic);
+        }
+    }
+
+    fn count_receivers(&self, channel: &[u8]) -> u32 {
+        self.port.channels.count_receivers(channel)
+    }
+
     fn on_denied(&mut self, denial: &str) {
         self.port.site.guard.on_redis_refused(&self.caller, denial, wire::Code::NotAllowed);
     }
 
     #[inline]
     fn on_answered(&mut self, spec: &'static Spec, took: Duration, is_error: bool, key: &[u8]) {
-        self.client.count();
+        self.client.count(spec);
         if let Some(counts) = &self.counts {
             counts.record(spec, took, is_error);
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use engine::level::Level;
 use futures_lite::future::or;
 use resp::staged::Support;
-use resp::{Pattern, Protocol, Reply, Shards, errors};
+use resp::{Protocol, Reply, Shards, errors};
 use std::time::Duration;
 use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
 use wire::limits::VALUE_BYTES_MAX;
@@ -193,9 +193,10 @@ pub async fn info(
         (
             "Clients",
             Ok(format!(
-                "connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n",
+                "connected_clients:{}\nmaxclients:{}\nblocked_clients:{}\n",
                 counters.open.get(),
-                port.clients.most
+                port.clients.most,
+                port.clients.blocked(),
             )),
         ),
         ("Memory", figures.as_ref().map(memory)),
@@ -231,7 +232,7 @@ pub async fn config(
             // Parse one pattern at a time to bound memory, because a parsed pattern is much larger
             // than its text.
             for text in patterns {
-                let pattern = Pattern::new(&text.to_ascii_lowercase())?;
+                let pattern = resp::pattern(&text.to_ascii_lowercase())?;
                 found.extend(rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes())));
             }
             let is_figure = |(name, _): &(&str, String)| [MEMORY, POLICY].contains(name);
@@ -254,6 +255,9 @@ pub async fn config(
             let pair =
                 |(name, value): (&'static str, String)| (Reply::bulk(name), Reply::bulk(value));
             Ok(Reply::Map(found.into_iter().map(pair).collect()))
+        }
+        (b"set", [name, ..]) if name.eq_ignore_ascii_case(b"notify-keyspace-events") => {
+            Err(Reply::error("ERR CONFIG SET failed - Tercet has no keyspace events"))
         }
         (b"set", _) => Err(Reply::error(
             "ERR CONFIG SET failed - it is not supported. Use tercetd's flags, or `tercet cluster config set`",

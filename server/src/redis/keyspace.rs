@@ -8,6 +8,7 @@ use client::cache::List;
 use resp::staged::Support;
 use resp::{Keyspace, Pattern, Reply, Shards, databases, errors, key};
 use wire::cache::redis::{self, DATABASES, KeyLayout};
+use wire::cache::steps::results::Description;
 
 /// The maximum number of pages that one `SCAN` reads, even if it has found fewer keys than `COUNT`.
 const SCAN_PAGES_MAX: usize = 16;
@@ -67,8 +68,8 @@ async fn run_unchecked(store: &Store, database: u8, command: Keyspace) -> Result
     let prefix = store.layout().prefix(database);
     match command {
         Keyspace::Keys(pattern) => keys(store, prefix, &pattern).await,
-        Keyspace::Scan(cursor, pattern, count) => {
-            scan(store, prefix, &pattern, cursor, count).await
+        Keyspace::Scan(cursor, pattern, count, type_name) => {
+            scan(store, prefix, &pattern, type_name.as_deref(), cursor, count).await
         }
         Keyspace::Size => {
             let (mut rest, mut count) = (Some(list(store, prefix).await?), 0);
@@ -133,10 +134,10 @@ async fn outlast_quota<T>(
 }
 
 async fn keys(store: &Store, prefix: &[u8], pattern: &Pattern) -> Result<Reply, Reply> {
-    let mut rest = Some(list(store, &narrowed(prefix, pattern)).await?);
+    let mut rest = Some(list(store, &key::narrowed(prefix, pattern)).await?);
     let (mut found, mut bytes) = (Vec::new(), 0);
     while let Some(keys) = next_page(&mut rest).await? {
-        for key in matching(store, keys, prefix, pattern).await? {
+        for key in matching(store, keys, prefix, pattern, None).await? {
             bytes += key.len() + size_of::<Reply>();
             found.push(Reply::bulk(key));
         }
@@ -151,11 +152,12 @@ async fn scan(
     store: &Store,
     prefix: &[u8],
     pattern: &Pattern,
+    type_name: Option<&[u8]>,
     cursor: u64,
     count: usize,
 ) -> Result<Reply, Reply> {
     let start = async |at| {
-        let list = list(store, &narrowed(prefix, pattern)).await?;
+        let list = list(store, &key::narrowed(prefix, pattern)).await?;
         Ok::<_, Reply>(Some(if cursor > 0 { list.from(at) } else { list }))
     };
     let asked = cursor::unpack(cursor);
@@ -168,7 +170,8 @@ async fn scan(
             rest = start(at).await?;
             continue;
         }
-        found.extend(matching(store, keys, prefix, pattern).await?.into_iter().map(Reply::bulk));
+        let keys = matching(store, keys, prefix, pattern, type_name).await?;
+        found.extend(keys.into_iter().map(Reply::bulk));
         if found.len() >= count {
             break;
         }
@@ -188,27 +191,39 @@ async fn next_page(rest: &mut Option<List>) -> Result<Option<Vec<Vec<u8>>>, Repl
     Ok(Some(page.lines.into_iter().map(|line| line.key).collect()))
 }
 
-/// Returns the key prefix to list for `pattern`: the database's `prefix`, followed by the literal
-/// start of the pattern.
-fn narrowed(prefix: &[u8], pattern: &Pattern) -> Vec<u8> {
-    prefix.iter().copied().chain(pattern.prefix().take(key::KEPT_BYTES)).collect()
-}
-
-/// Converts listed cache keys to Redis keys, and returns those that match `pattern`.
+/// Converts listed cache keys to Redis keys, and returns those that match `pattern`, and have the
+/// type with this name if there is one.
 async fn matching(
     store: &Store,
     names: Vec<Vec<u8>>,
     prefix: &[u8],
     pattern: &Pattern,
+    type_name: Option<&[u8]>,
 ) -> Result<Vec<Vec<u8>>, Reply> {
+    let is_wanted =
+        |name: &str| type_name.is_none_or(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let needs_type = |name: &Vec<u8>| type_name.is_some() || key::may_be_abbreviated(name);
+    let has_collections = store.view.support >= Support::Steps;
+    let (to_describe, mut names): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|name| has_collections && needs_type(name));
+
+    // A long key is whole only in its entry. A description has the start of a collection's.
     let mut keys = Vec::new();
-    for mut name in names {
-        // A long key is whole only in its entry.
-        let key = match key::may_be_abbreviated(&name) {
+    let take = |at: usize, description: Option<Description<'_>>| match description {
+        Some(it) if !is_wanted(it.type_name) => {}
+        Some(it) if it.type_name == Description::STRING => names.push(to_describe[at].clone()),
+        Some(it) => keys.push(key::of_entry(prefix, &to_describe[at], it.start).to_vec()),
+        None => {}
+    };
+    databases::describe_each(&store.cluster().await?, store.view.epoch, &to_describe, take).await?;
+
+    for mut name in names.into_iter().filter(|_| is_wanted(Description::STRING)) {
+        keys.extend(match key::may_be_abbreviated(&name) {
             true => store.get(&name).await?.map(|it| key::of_entry(prefix, &name, &it).to_vec()),
             false => Some(name.split_off(prefix.len())),
-        };
-        keys.extend(key.filter(|key| pattern.matches(key)));
+        });
     }
+
+    keys.retain(|key| pattern.matches(key));
     Ok(keys)
 }

@@ -207,7 +207,9 @@ impl Keeper {
         let (shards, layout) = (&Cluster(client.delegate()), meta.layout());
         let changes = if !state.is_settled() {
             let (epoch, wanted, policy) = (state.epoch, state.wanted, meta.policy());
-            Conversion { shards, layout, epoch, wanted, policy, entry_cost: new_entry_cost }
+            let has_collections = self.view().support >= Support::Steps;
+            let entry_cost = new_entry_cost;
+            Conversion { shards, layout, epoch, wanted, has_collections, policy, entry_cost }
                 .step()
                 .await?
         } else if shards

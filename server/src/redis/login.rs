@@ -130,6 +130,11 @@ impl Permit {
         self.caller.identity().is_none_or(|it| it.rights.allows(rules::CACHE_READ, prefix))
     }
 
+    /// True if the caller may subscribe to a channel.
+    pub fn hears(&self, channel: &[u8]) -> bool {
+        self.caller.identity().is_none_or(|it| it.rights.allows(rules::CHANNEL_READ, channel))
+    }
+
     /// Checks the permission to run and load scripts.
     pub fn scripts(&self) -> Result<(), Reply> {
         self.require(Need { verbs: Verb::ScriptRun.into(), scope: Scope::Cluster })

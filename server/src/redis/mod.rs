@@ -13,6 +13,7 @@
 //! | | `keyspace`, `cursor` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
 //! | | `scripts` | loaded scripts |
 //! | | `clients`, `info`, `slow_log` | `CLIENT`, `INFO`, `CONFIG` and `SLOWLOG` |
+//! | | `channels` | `PUBSUB`, and the number of a message's receivers |
 //! | | `health` | `PING`, `ROLE` and `WAIT` |
 //! | Lua | `workers`, `interpreter` | the threads, and a job's run on one of them |
 //! | its own | `layout` | the layout that commands use, and its conversion |
@@ -23,6 +24,7 @@
 //! - A write is sent again only after a shard has said that it had no effect.
 //! - A misbehaving connection is closed, and affects nothing else.
 
+mod channels;
 mod clients;
 mod cursor;
 mod failure;
@@ -73,6 +75,7 @@ pub struct Port {
     site: Arc<Site>,
     gateways: Arc<gateway::Shared>,
     clients: Arc<Clients>,
+    channels: channels::Channels,
     scripts: Arc<Scripts>,
     slow_log: slow_log::SlowLog,
     health: health::Health,
@@ -99,6 +102,7 @@ impl Port {
         Arc::new(Port {
             gateways: Arc::new(gateway::Shared::with_deadline(RETRY_FOR)),
             clients: Arc::new(Clients::new(connections_max, Arc::clone(&site.redis))),
+            channels: channels::Channels::default(),
             scripts: Arc::new(Scripts::new(&site.pool)),
             slow_log: slow_log::SlowLog::default(),
             health: health::Health::default(),

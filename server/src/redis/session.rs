@@ -193,7 +193,10 @@ impl<'a> Session<'a> {
                 scripts::command(&self.store()?, permit, command).await
             }
 
-            Command::Client(args) => clients::command(client, permit, &args),
+            Command::Client(args) => clients::command(client, permit, &args, |id, reply| {
+                port.hosts.send_to(id, Message::Unblock(id, reply));
+            }),
+            Command::PubSub(args) => port.channels.command(permit, &args),
             Command::SlowLog(args) => port.slow_log.command(permit, &args),
             Command::Config(args) => {
                 info::config(port, &args, async || self.figures(database).await).await

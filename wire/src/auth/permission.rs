@@ -60,6 +60,10 @@ verbs! {
     /// Create subscriptions of a topic, without the right to take the messages of its other
     /// subscriptions.
     14 QueueSubscribe "queue:subscribe",
+    /// Publish to channels at the Redis port.
+    15 ChannelPublish "channel:publish",
+    /// Subscribe to channels at the Redis port, and list them.
+    16 ChannelSubscribe "channel:subscribe",
 }
 
 impl Verb {
@@ -91,7 +95,7 @@ impl FromStr for Verb {
 
 /// A set of verbs. It is displayed as alternatives: `a or b`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Verbs(u16);
+pub struct Verbs(u32);
 
 impl Verbs {
     /// Every verb.

@@ -47,6 +47,8 @@ const CACHE_READ_OR_MANAGE: Verbs = CACHE_READ.union(CACHE_MANAGE);
 /// The verbs that each let a caller see a cache namespace's policy, if granted on any name in the
 /// namespace.
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
+/// The verb that lets a caller receive a channel's messages.
+pub const CHANNEL_READ: Verbs = Verbs::of(&[Verb::ChannelSubscribe]);
 /// The verbs that each let a caller read a shard's usage, if granted on any name.
 const USAGE_VISIBLE: Verbs =
     QUEUE_VISIBLE.union(CACHE_VISIBLE).union(LOCK_VISIBLE).union(Verbs::of(&[Verb::ClusterRead]));
@@ -292,7 +294,10 @@ impl Checker<'_> {
                 let other_keys = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
                 other_keys.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
             }
-            Read::Queries(it) => self.steps(it.steps),
+            Read::Queries(CacheQueries { steps, .. }) | Read::Ready(CacheAwait { steps, .. }) => {
+                self.steps(steps)
+            }
+            Read::Channels(_) => self.need(CHANNEL_READ, ANY_NAME),
             Read::Directory(Show { key } | AskOwner { key }) => {
                 self.need(CACHE_READ_OR_MANAGE, Name(key))
             }

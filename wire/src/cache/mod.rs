@@ -47,7 +47,7 @@ pub enum ChangeKind {
     /// ownership in time. That near cache may have had a newer value that it never wrote to the
     /// shard.
     Lost = 6,
-    /// A kind of change that only a later release knows.
+    /// A write of a Redis collection, or a kind of change that only a later release knows.
     Other = 255,
 }
 
@@ -76,7 +76,7 @@ impl ChangeKind {
         self as u8
     }
 
-    /// Returns whether the entry existed after the change.
+    /// Returns whether the entry existed after the change, and had a plain value.
     pub fn exists(self) -> bool {
         matches!(self, ChangeKind::Written | ChangeKind::Passed)
     }
@@ -91,7 +91,7 @@ pub struct Row<'a> {
     pub version: u64,
     /// The remaining TTL, in milliseconds; 0 = no expiry.
     pub left_ms: u64,
-    /// The length of the value, in bytes.
+    /// The length of the value, or the memory of a Redis collection, in bytes.
     pub value_bytes: u32,
 }
 

@@ -197,6 +197,8 @@ operations! {
             Read::Fetch(Fetch { key, more, epoch: Some(Epoch(epoch)), hold })
         },
         CacheQueries<'a>: |it| Read::Queries(it),
+        CacheAwait<'a>: |it| Read::Ready(it),
+        ChannelWatch: |it| Read::Channels(it),
         CacheList<'a>: |it| Read::Keys(it),
         CacheWatch<'a>: |it| Read::Changes(it),
         CacheNamespaces: |_| Read::Namespaces { only: None },

@@ -213,6 +213,8 @@ impl<'a> Read<'a> {
             | Read::Entries(_)
             | Read::Fetch(_)
             | Read::Queries(_)
+            | Read::Ready(_)
+            | Read::Channels(_)
             | Read::Usage { .. }
             | Read::Directory(Show { .. } | AskOwner { .. })
             | Read::LockValue { .. }
@@ -242,7 +244,11 @@ impl<'a> Command<'a> {
             }
             Keys::Steps(encoded) => {
                 let mut actions = steps::each(encoded).map_while(Result::ok).map(|it| it.action);
-                actions.any(|it| it.grows() && !matches!(it, steps::Action::Add(_)))
+                actions.any(|it| match it {
+                    steps::Action::Add(_) => false,
+                    steps::Action::Publish { .. } => true,
+                    other => other.grows(),
+                })
             }
             Keys::None | Keys::One(_) => footprint.has_value || self.may_push(),
         }
@@ -268,7 +274,11 @@ impl<'a> Command<'a> {
             let Op::Cache(op) = write.op else { return None };
             op.key()
         });
-        let stepped = steps::each(encoded_steps).map_while(Result::ok).flat_map(|it| it.names());
+
+        // A message's key only selects the shard, and needs no permission.
+        let steps = steps::each(encoded_steps).map_while(Result::ok);
+        let on_keys = steps.filter(|it| !matches!(it.action, steps::Action::Publish { .. }));
+        let stepped = on_keys.flat_map(|it| it.names());
         single.into_iter().chain(batched).chain(listed).chain(stepped)
     }
 

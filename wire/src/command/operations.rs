@@ -214,6 +214,10 @@ pub enum Read<'a> {
     Fetch(Fetch<'a>),
     /// The results of steps that only read.
     Queries(CacheQueries<'a>),
+    /// The readiness of collections for a blocked command.
+    Ready(CacheAwait<'a>),
+    /// The messages of channels.
+    Channels(ChannelWatch),
     /// A page of cache keys.
     Keys(CacheList<'a>),
     /// The changes of cache keys.
@@ -293,6 +297,7 @@ impl<'a> Read<'a> {
             | Read::Fetch(Fetch { key, .. })
             | Read::Directory(Show { key } | AskOwner { key }) => Some(key),
             Read::Queries(CacheQueries { name, .. })
+            | Read::Ready(CacheAwait { name, .. })
             | Read::LockValue { name }
             | Read::Lock { name }
             | Read::LockNotice(LockWatch { name, .. })
@@ -301,6 +306,7 @@ impl<'a> Read<'a> {
             | Read::Subscription { name } => Some(name),
             Read::Keys(_)
             | Read::Changes(_)
+            | Read::Channels(_)
             | Read::Namespaces { .. }
             | Read::Usage { .. }
             | Read::Directory(Follow(_) | Announce(_) | Report(_))

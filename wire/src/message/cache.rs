@@ -496,7 +496,7 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
         }
 
         /// Like [`CacheCommands`], but it stops before the first group that would change something,
-        /// and takes no rename or flush. It is linearizable, and is not logged. Answered with
+        /// and takes no flush or message. It is linearizable, and is not logged. Answered with
         /// [`QueueRows`].
         0x67 CacheQueries<'a> "read": level 24, reads -> QueueRows {
             /// The epoch of the Redis databases, as the sender knows it.
@@ -525,6 +525,39 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
             /// The sources of scripts that the leader may lack, each preceded by its length as a
             /// u32.
             sources: bytes = b"\x08\0\0\0return 1",
+        }
+
+        /// Waits until a collection can serve a blocked command, which its sender then repeats. It
+        /// changes nothing. Answered with [`QueueRows`] without rows, whose cursor is 1, or 0 if
+        /// the wait has ended first.
+        0x69 CacheAwait<'a> "wait for a collection": level 24, reads, apart -> QueueRows {
+            /// The epoch of the Redis databases, as the sender knows it.
+            epoch: u64 = 0,
+            /// The Unix time at which the command began to wait, in microseconds. The earliest
+            /// waiter of a list or sorted set is answered first.
+            since_us: u64 = 1_800_000_000_000_000,
+            /// The maximum time to wait, in milliseconds; 0 = do not wait.
+            wait_ms: u32 in (0..=WAIT_MS_MAX) = 5_000,
+            /// The first key.
+            name: name = b"redis0/visits",
+            /// A step with [`Op::IsReady`](crate::cache::steps::collections::Op::IsReady) for each
+            /// key, concatenated.
+            steps: bytes = &crate::cache::steps::example_of_wait(),
+        }
+
+        /// Reads the messages that were published in a shard after a cursor, in order, and waits if
+        /// there are none yet. The header selects the shard. No message that the caller may read is
+        /// skipped: if one is forgotten, the request fails with `changes-forgotten`. Answered with
+        /// [`CacheChanges`], whose keys are channels and whose values are messages.
+        0x6a ChannelWatch "watch channels": level 24, reads, apart -> CacheChanges {
+            /// The cursor of the previous reply, which may have come from another node; 0 = return
+            /// only the current cursor.
+            cursor: u64 = 80,
+            /// The maximum time to wait for a message, in milliseconds; 0 = do not wait.
+            wait_ms: u32 in (0..=WAIT_MS_MAX) = 10_000,
+            /// The modulus of the shard's range, as the sender knows it. If a split has changed it,
+            /// the request fails with `wrong-shard`.
+            modulus: u32 = 3,
         }
     }
 ]}}}

@@ -9,7 +9,7 @@ use crate::{Kind, Request};
 
 impl Code {
     /// The first protocol version whose clients know this code. A release that adds codes adds a
-    /// version.
+    /// version, unless old clients have no closer code for them than an unknown one.
     fn since(self) -> u8 {
         match self.number() {
             1..=15 | 20..=24 | 30..=33 | 40..=42 | 50 | 51 | 60..=64 | 70 => 1,

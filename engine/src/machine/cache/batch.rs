@@ -68,8 +68,8 @@ impl Cache {
         let value_bytes = match write {
             CacheOp::Put(it) => it.value.len(),
             CacheOp::Increment(increment) => match self.sum(found, increment.by.cast_signed()) {
-                Some(sum) => alloc::format!("{sum}").len(),
-                None => return Err(Outcome::refused(Code::NotANumber)),
+                Ok(sum) => alloc::format!("{sum}").len(),
+                Err(code) => return Err(Outcome::refused(code)),
             },
             _ => return Ok(()),
         };

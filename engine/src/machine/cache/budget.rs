@@ -332,12 +332,23 @@ impl Cache {
             return false;
         }
 
+        let bytes = self.bytes_grown(found, key.len() + value_bytes);
+        self.lacks_room_to_grow(registry, found, key, bytes, running_total)
+    }
+
+    /// Like `is_full_after`, for a write that adds `bytes` to its entry's cost.
+    #[inline(always)]
+    pub(super) fn lacks_room_to_grow(
+        &self,
+        registry: &SessionRegistry,
+        found: Option<u32>,
+        key: &[u8],
+        bytes: u64,
+        running_total: Option<&mut Growth>,
+    ) -> bool {
         let pool = self.pool_of_write(key);
         let is_new_key = found.is_none();
-        let mut this_write = Added {
-            entries: is_new_key.into(),
-            bytes: self.bytes_grown(found, key.len() + value_bytes),
-        };
+        let mut this_write = Added { entries: is_new_key.into(), bytes };
 
         let needed = match running_total {
             Some(total) => {
@@ -395,6 +406,9 @@ impl Cache {
         match found.map(|slot| &self.entries[slot]) {
             None => cost(Charge::FLAT),
             Some(entry) if length <= entry.length() => 0,
+            Some(entry) if entry.has_collection() => {
+                self.growth_to(found, length, 0).max(0).cast_unsigned()
+            }
             Some(entry) => {
                 cost(entry.charge).saturating_sub(entry.charge.cost(entry.length(), false))
             }

@@ -1,7 +1,7 @@
 //! The cache's rows in a snapshot.
 //!
 //! ```text
-//! entry:      version u64 | deadline u64 | key | value [ | charge u8 ]
+//! entry:      version u64 | deadline u64 | key | value [ | charge u8 [ | a collection (`typed/codec.rs`) ] ]
 //! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 [ | divisor u32 [ | auto u8 ] ] ] ]
 //! owner:      near cache 16 | version u64 | number u64 | deadline u64 | key [ | the entry's deadline u64 ]
 //! ```
@@ -10,13 +10,19 @@
 //! level 14. A principal is stored from level 19 on, a divisor from level 20 on, and the
 //! eviction policy `auto` from level 24 on.
 
+use super::channels::Channels;
 use super::entry::cost::Charge;
 use super::namespaces::Namespace;
 use super::owners::EntryOwner;
-use super::{Blocks, Cache, CacheEntry, HitCounts};
-use crate::machine::codec::{Corrupt, Part, RowReader, put_bytes, put_owed, saved_row, walk};
+use super::typed::codec::put_head;
+use super::typed::overdraft::Overdrafts;
+use super::{Blocks, Cache, HitCounts};
+use crate::machine::codec::{
+    Corrupt, Part, RowReader, put_bytes, put_owed, saved_row, skipped, walk,
+};
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::collections::table::Row;
+use crate::machine::collections::walk::WalkStep;
 use crate::machine::sessions::SessionRegistry;
 use crate::machine::tenancy::Setter;
 use alloc::vec::Vec;
@@ -34,9 +40,65 @@ impl Cache {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        walk(&mut self.entries, slice, out, |table, owed, out| {
-            put_owed(out, owed, |out| put_entry(out, &table[owed.slot]));
-        })
+        loop {
+            let start = out.len();
+            let Some(rows) = self.put_next_row(out) else { return SliceProgress::Done };
+
+            let may_continue = slice.spend(rows, out.len() - start);
+            if !may_continue {
+                return SliceProgress::More;
+            }
+        }
+    }
+
+    /// Takes the next step of a snapshot, and returns its work in rows, or `None` at the end.
+    fn put_next_row(&mut self, out: &mut Vec<u8>) -> Option<usize> {
+        let is_of_elements = self.put_elements(out);
+        if is_of_elements {
+            return Some(1);
+        }
+
+        match self.entries.advance_walk() {
+            WalkStep::End => None,
+            WalkStep::Skipped(slots) => Some(skipped(slots)),
+            WalkStep::Row(owed) => {
+                put_owed(out, &owed, |out| self.put_entry(out, owed.slot));
+                self.begin_elements(owed.slot, owed.saved.as_deref());
+                Some(1)
+            }
+        }
+    }
+
+    pub(super) fn put_entry(&self, out: &mut Vec<u8>, slot: u32) {
+        let entry = &self.entries[slot];
+        out.put_u64(entry.version);
+        out.put_u64(entry.deadline.0);
+        put_bytes(out, entry.key());
+        put_bytes(out, entry.value());
+
+        if entry.charge != Charge::FLAT {
+            out.put_u8(entry.charge.number());
+        }
+        if let Some(collection) = self.collection_at(slot) {
+            put_head(out, collection);
+        }
+    }
+
+    /// Appends the state that collections and channels have in a snapshot's head.
+    pub(in crate::machine) fn put_typed_state(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.last_message());
+        out.put_u64(self.pace.busy_until.0);
+        self.overdrafts.put(out);
+    }
+
+    pub(in crate::machine) fn read_typed_state(
+        &mut self,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
+        self.channels = Channels::after(from.u64()?);
+        self.pace.busy_until = from.time()?;
+        self.overdrafts = Overdrafts::read(from)?;
+        Ok(())
     }
 
     /// Copies an entry if the snapshot in progress still needs it. Must be called before the entry
@@ -44,24 +106,37 @@ impl Cache {
     #[inline]
     pub(super) fn save_entry_for_snapshot(&mut self, slot: u32) {
         if self.entries.is_needed_by_snapshot(slot) {
-            let bytes = saved_row(|out| put_entry(out, &self.entries[slot]));
-            self.entries.save(slot, bytes);
+            self.save_entry(slot);
         }
     }
 
+    #[cold]
+    fn save_entry(&mut self, slot: u32) {
+        let bytes = saved_row(|out| self.put_entry(out, slot));
+        self.entries.save(slot, bytes);
+        self.save_collection(slot);
+    }
+
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
+        if let Some(part) = self.read_elements(from)? {
+            return Ok(part);
+        }
+
         let version = from.u64()?;
         let deadline = from.time()?;
         let key = from.bytes()?;
         let value = from.bytes()?;
         let charge = if from.left() > 0 { from.u8()? } else { 0 };
         let charge = Charge::from_number(charge).ok_or(Corrupt::Malformed)?;
+        if charge.has_collection() && value.len() < size_of::<u64>() {
+            return Err(Corrupt::Malformed);
+        }
 
         let probe = self.entries.probe(key);
         let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
         let slot = self.entries.insert_by(probe, insert);
         self.unlinked.insert(version, slot);
-        Ok(Part::Last)
+        if charge.has_collection() { self.read_head(slot, from) } else { Ok(Part::Last) }
     }
 
     /// Takes the oldest cache entry that was loaded from a snapshot but not yet linked, and links
@@ -80,6 +155,7 @@ impl Cache {
 
     /// Frees as many entries as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        self.discard_in_transit();
         let are_entries_freed = self.entries.free_slice_with(slice, Blocks::free_slice);
         if !are_entries_freed {
             return false;
@@ -92,16 +168,6 @@ impl Cache {
             }
         }
         true
-    }
-}
-
-pub(super) fn put_entry(out: &mut Vec<u8>, entry: &CacheEntry) {
-    out.put_u64(entry.version);
-    out.put_u64(entry.deadline.0);
-    put_bytes(out, entry.key());
-    put_bytes(out, entry.value());
-    if entry.charge != Charge::FLAT {
-        out.put_u8(entry.charge.number());
     }
 }
 

@@ -1,8 +1,9 @@
 //! The cache's invariant checks, and its snapshot rows in sorted order. The simulator and tests use
 //! both.
 
-use super::codec::{put_entry, put_namespace, put_owner};
+use super::codec::{put_namespace, put_owner};
 use super::entry::cost::TIMER_BYTES;
+use super::typed::codec::Writing;
 use super::{Cache, EntryTable, Pool};
 use crate::level::Level;
 use crate::machine::codec::{put_sorted, row};
@@ -54,6 +55,7 @@ impl Cache {
             database_keys.count(entry.key(), (!self.is_flushed(slot)).into());
             census.timers += usize::from(entry.deadline != Elapsed::MAX);
             assert_eq!(self.entries.find(entry.key()), Some(slot));
+            assert_eq!(entry.collection_cost(), self.collection_at(slot).map_or(0, |it| it.cost()));
             assert_eq!(usize::from(entry.pool), self.pool_of(entry.key(), entry.version));
         }
         census.timers += self.owners.len();
@@ -128,6 +130,14 @@ impl Cache {
 
     /// Appends the snapshot rows of all entries, in bytewise order.
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
-        put_sorted(out, self.entries.iter().map(|(_, entry)| row(|out| put_entry(out, entry))));
+        let rows_of = |slot: u32| {
+            let mut rows = row(|out| self.put_entry(out, slot));
+            if let Some(collection) = self.collection_at(slot) {
+                let mut writing = Writing::new(self.entries[slot].version, collection.clone());
+                while writing.put_next(&mut rows) {}
+            }
+            rows
+        };
+        put_sorted(out, self.entries.iter().map(|(slot, _)| rows_of(slot)));
     }
 }

@@ -7,6 +7,8 @@
 //! for watchers ([`changes`]). A namespace may have a policy and its own part of the budget
 //! ([`namespaces`], [`adoption`]). A near cache may own an entry ([`owners`]). The keys of Redis
 //! databases can be reserved by a gateway ([`holds`]), or for a conversion ([`databases`]).
+//! Their entries can have collections ([`typed`]), and their commands can publish messages
+//! ([`channels`]).
 //!
 //! # Invariants
 //!
@@ -20,6 +22,7 @@
 pub(super) mod adoption;
 mod ages;
 mod changes;
+mod channels;
 mod codec;
 mod compat;
 mod databases;
@@ -37,6 +40,7 @@ pub(super) mod replacement;
 pub(super) mod budget;
 mod shadow;
 mod show;
+mod typed;
 mod batch;
 pub(super) mod prefetch;
 
@@ -46,6 +50,7 @@ pub(super) use self::show::keys_of;
 use self::adoption::AdoptionCursor;
 use self::ages::Ages;
 use self::changes::Changes;
+use self::channels::Channels;
 use self::compat::writes_evict;
 use self::databases::KeyCounts;
 use self::entry::cost::Charge;
@@ -57,6 +62,9 @@ use self::order::{ENTRIES_MAX, EntryOrder};
 use self::owners::EntryOwner;
 use self::recency::Recency;
 use self::replacement::Replacement;
+use self::typed::codec::InTransit;
+use self::typed::overdraft::Overdrafts;
+use self::typed::pace::Pace;
 use super::codec::Corrupt;
 use super::collections::table::{Probe, Row, Table};
 use super::context::Verdict;
@@ -67,6 +75,7 @@ use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::Cell;
+use keyspace::Collection;
 use wire::cache::ChangeKind;
 use wire::cache::redis::Epoch;
 use wire::command::{CacheOp, Configure};
@@ -126,6 +135,8 @@ struct EntryWrite<'a> {
     deadline: Elapsed,
     /// The index of the pool that the entry joins.
     pool: usize,
+    /// The entry's new collection, if it gets one.
+    collection: Option<&'a Collection>,
 }
 
 impl EntryWrite<'_> {
@@ -174,6 +185,12 @@ pub(super) struct Cache {
     /// Recent changes, for watches. Not replicated.
     changes: Changes,
     removals: Removals,
+    channels: Channels,
+    overdrafts: Overdrafts,
+    /// The pace of logged steps, and that of reads, which is not replicated.
+    pace: Pace,
+    pace_of_reads: Cell<Pace>,
+    in_transit: InTransit,
     /// True while a batch is being applied. Eviction is deferred until the batch's last write.
     is_batch: bool,
     /// True while this replica leads. Not replicated.
@@ -342,6 +359,11 @@ impl Cache {
             unlinked: BTreeMap::new(),
             changes: Changes::default(),
             removals: Removals::default(),
+            channels: Channels::default(),
+            overdrafts: Overdrafts::default(),
+            pace: Pace::IDLE,
+            pace_of_reads: Cell::new(Pace::IDLE),
+            in_transit: InTransit::default(),
             is_batch: false,
             is_leading: false,
         }
@@ -421,6 +443,10 @@ impl Cache {
         // new leader whose clock is behind could return the value again.
         if entry.deadline <= registry.expiry_time(at) {
             return View::Due;
+        }
+
+        if entry.has_collection() {
+            return View::Refused(Code::WrongType);
         }
 
         self.count_hit(&probe, key, entry);
@@ -559,17 +585,31 @@ impl Cache {
     fn write(
         &mut self,
         registry: &mut SessionRegistry,
+        lookup: Lookup<'_>,
+        kept_bytes: usize,
+        value: &[u8],
+        deadline: Elapsed,
+    ) -> u64 {
+        self.write_entry(registry, lookup, kept_bytes, value, deadline, None)
+    }
+
+    /// Like `write`, and can give the entry a collection. One that it has stays if its value does.
+    #[inline(always)]
+    fn write_entry(
+        &mut self,
+        registry: &mut SessionRegistry,
         Lookup { key, probe, found }: Lookup<'_>,
         kept_bytes: usize,
         value: &[u8],
         deadline: Elapsed,
+        collection: Option<&Collection>,
     ) -> u64 {
         // Mark any running fill of the key as overtaken, so that it cannot overwrite this value.
         registry.fills.note_write(key);
 
         let version = registry.issue_number();
         let pool = self.pool_of(key, version);
-        let update = EntryWrite { key, kept_bytes, value, version, deadline, pool };
+        let update = EntryWrite { key, kept_bytes, value, version, deadline, pool, collection };
         let cost = match found {
             Some(slot) => self.overwrite_entry(registry, slot, update),
             None => self.create_entry(registry, probe, update),
@@ -601,7 +641,14 @@ impl Cache {
         let EntryWrite { kept_bytes, value, version, deadline, pool, .. } = update;
         self.save_entry_for_snapshot(slot);
         let entry = self.entries.row_mut(slot);
-        let charge = charge_after_write(registry, entry.charge, update.length());
+        let mut charge = charge_after_write(registry, entry.charge, update.length());
+        let loses_collection =
+            charge.has_collection() && kept_bytes == 0 && update.collection.is_none();
+        if loses_collection {
+            charge = charge.without_collection();
+        } else if update.collection.is_some() {
+            charge = charge.with_collection();
+        }
 
         // Unlink the entry before it changes, so that its pool subtracts the old cost.
         let old_pool = usize::from(entry.pool);
@@ -619,6 +666,11 @@ impl Cache {
         if let Some(reallocation) = reallocation {
             self.entries.rows_mut().on_resized(slot, reallocation);
         }
+        if loses_collection {
+            self.entries.rows_mut().remove_collection(slot);
+        } else if let Some(collection) = update.collection {
+            self.entries.rows_mut().set_collection(slot, collection);
+        }
         cost
     }
 
@@ -632,8 +684,12 @@ impl Cache {
     ) -> u64 {
         let EntryWrite { key, value, version, deadline, pool, .. } = update;
         let charge = charge_after_write(registry, Charge::FLAT, update.length());
+        let charge = if update.collection.is_some() { charge.with_collection() } else { charge };
         let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
         let slot = self.entries.insert_by(probe, insert);
+        if let Some(collection) = update.collection {
+            self.entries.rows_mut().set_collection(slot, collection);
+        }
         self.database_keys.count(key, 1);
 
         let entry = self.entries.row_mut(slot);
@@ -679,6 +735,9 @@ impl Cache {
         let Some(slot) = self.live_entry(registry, &probe, key) else {
             return self.put(registry, (key, probe), more, DEFAULT_TTL, Precondition::Any);
         };
+        if self.entries[slot].has_collection() {
+            return Outcome::refused(Code::WrongType);
+        }
 
         let kept_bytes = self.entries[slot].value().len();
         let deadline = self.entries[slot].deadline;
@@ -706,8 +765,9 @@ impl Cache {
         let &CacheIncrement { by, ttl_ms, key, .. } = request;
         let probe = self.entries.probe(key);
         let found = self.live_entry(registry, &probe, key);
-        let Some(sum) = self.sum(found, by.cast_signed()) else {
-            return Outcome::refused(Code::NotANumber);
+        let sum = match self.sum(found, by.cast_signed()) {
+            Ok(sum) => sum,
+            Err(code) => return Outcome::refused(code),
         };
 
         let text = alloc::format!("{sum}");
@@ -732,11 +792,15 @@ impl Cache {
         Outcome::Done { token: sum.cast_unsigned() }
     }
 
-    /// The entry's integer value plus `by`, where a missing entry counts as 0. Returns `None` on
+    /// The entry's integer value plus `by`, where a missing entry counts as 0. It fails on
     /// overflow, or if the value is not an integer.
-    fn sum(&self, found: Option<u32>, by: i64) -> Option<i64> {
-        let before: i64 = found.map_or(Some(0), |slot| self.number_at(slot))?;
-        before.checked_add(by)
+    fn sum(&self, found: Option<u32>, by: i64) -> Result<i64, Code> {
+        if self.has_collection(found) {
+            return Err(Code::WrongType);
+        }
+
+        let before = found.map_or(Some(0), |slot| self.number_at(slot));
+        before.and_then(|before| before.checked_add(by)).ok_or(Code::NotANumber)
     }
 
     /// Parses an entry's value as a decimal integer.

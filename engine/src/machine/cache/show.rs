@@ -6,13 +6,14 @@
 use super::changes::LoggedChange;
 use super::namespaces::COMMON_PART;
 use super::{Cache, ChangeKind, Pool};
-use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
+use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX, SCRIPT_SCANNED_MAX};
 use crate::machine::collections::table::Row as _;
 use crate::machine::pagination::{ListPage, PageLimits};
 use crate::machine::sessions::{SessionRegistry, left_ms};
 use crate::machine::{ReadAt, View};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
+use keyspace::job::{self, Listing};
 use wire::cache::{Change, Row, near_cache_number, read_keys};
 use wire::limits::{NAME_BYTES_MAX, READ_KEYS_MAX, VALUE_BYTES_MAX};
 use wire::message::{CacheChanges, CacheList, CacheRead, CacheRows, CacheState, CacheWatch};
@@ -24,6 +25,14 @@ impl Cache {
     /// The sequence number of the last change to any cache entry, or 0 if no change is known.
     pub(in crate::machine) fn last_change(&self) -> u64 {
         self.changes.last()
+    }
+
+    /// The keys of the changes from this number on, or `None` if some are forgotten.
+    pub(in crate::machine) fn keys_changed_since(
+        &self,
+        number: u64,
+    ) -> Option<impl Iterator<Item = &[u8]>> {
+        Some(self.changes.since(number, &[])?.map(|change| change.key))
     }
 
     /// The state of an entry. The fields about near-cache copies are left for the leader to fill
@@ -88,6 +97,28 @@ impl Cache {
         View::Entries { mark: registry.issued(), entries: entries.into() }
     }
 
+    /// Lists one page of the keys that start with a prefix, for a script.
+    pub(in crate::machine) fn list_for_script(
+        &self,
+        listing: Listing<'_>,
+        now: Elapsed,
+    ) -> job::Entry {
+        let end = self.entries.slots().min(listing.cursor.saturating_add(SCRIPT_SCANNED_MAX));
+        let mut keys = Vec::new();
+        for slot in listing.cursor..end {
+            if let Some(entry) = self.entries.get(slot)
+                && entry.key().starts_with(listing.prefix)
+                && entry.deadline > now
+                && !self.is_flushed(slot)
+            {
+                wire::cache::put_key(&mut keys, entry.key());
+            }
+        }
+
+        let next = if end < self.entries.slots() { end } else { 0 };
+        job::Entry { version: next.into(), deadline: 0, value: keys, collection: None }
+    }
+
     /// Lists one page of the keys that start with a prefix.
     pub(in crate::machine) fn list(
         &self,
@@ -109,8 +140,8 @@ impl Cache {
                 && !self.is_flushed(slot)
                 && !registry.is_foreign_row(entry.key());
             if is_listed {
-                let value_bytes =
-                    u32::try_from(entry.value().len()).expect("a value has its limit");
+                let bytes = entry.collection_cost().max(entry.value().len() as u64);
+                let value_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
                 let left_ms = left_ms(entry.deadline, now);
                 Row { key: entry.key(), version: entry.version, left_ms, value_bytes }.write(rows);
             }
@@ -204,6 +235,7 @@ impl Cache {
         if became == ChangeKind::Written {
             let entry = self.entries.find(key).map(|slot| &self.entries[slot]);
             match entry.filter(|entry| entry.version == number) {
+                Some(entry) if entry.has_collection() => became = ChangeKind::Other,
                 Some(entry) => value = entry.value(),
                 None => became = ChangeKind::Passed,
             }

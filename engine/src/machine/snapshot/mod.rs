@@ -10,6 +10,7 @@
 //!             | the split (`split/codec.rs`) | the recent changes of keys, only for a child or a follower, from version 15 on
 //!             | the versions of removed cache entries (`cache/removals.rs`), from version 16 on
 //!             | the shard's allotment of the budgets, from version 18 on
+//!             | the last message's number u64 | busy until u64 | the overdrafts (`cache/typed/`), from version 21 on
 //!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it
@@ -299,6 +300,9 @@ impl Machine {
         }
         if version >= VERSION_LENDING {
             self.put_allotment(out);
+        }
+        if version >= VERSION_TOTALS {
+            self.cache.put_typed_state(out);
         }
 
         for section in SECTIONS.iter().filter(|section| section.since <= version) {

@@ -8,7 +8,7 @@
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
 use crate::machine::codec::{
     Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_LENDING, VERSION_OLDEST,
-    VERSION_REMOVALS, VERSION_SPLITS,
+    VERSION_REMOVALS, VERSION_SPLITS, VERSION_TOTALS,
 };
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::sessions::WaitRequest;
@@ -170,6 +170,9 @@ impl Machine {
         }
         if from.version >= VERSION_LENDING {
             self.read_allotment(from)?;
+        }
+        if from.version >= VERSION_TOTALS {
+            self.cache.read_typed_state(from)?;
         }
         Ok(())
     }
@@ -430,7 +433,11 @@ impl Restore {
 
         self.next = match part {
             Part::More => RestoreStep::RestOfRow { section, bytes: left },
-            Part::Last | Part::LastWith(_) if left > 0 => return Err(Corrupt::Malformed),
+            _ if left > 0 => return Err(Corrupt::Malformed),
+            Part::Continued => {
+                self.rows_left[section] += 1;
+                RestoreStep::Row { section }
+            }
             Part::Last => RestoreStep::Row { section },
             Part::LastWith(more) => {
                 self.rows_left[section] =

@@ -6,7 +6,9 @@
 
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
-use wire::auth::rules::{CACHE_READ, CACHE_VISIBLE, LOCK_LISTED, LOCK_VISIBLE, QUEUE_VISIBLE};
+use wire::auth::rules::{
+    CACHE_READ, CACHE_VISIBLE, CHANNEL_READ, LOCK_LISTED, LOCK_VISIBLE, QUEUE_VISIBLE,
+};
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::cache::{self, namespaces};
 use wire::command::Read;
@@ -82,12 +84,14 @@ fn listed_by(read: &Read<'_>) -> Option<Verbs> {
         Read::OwnedLocks(_) => Some(LOCK_VISIBLE),
         Read::Queues(_) | Read::Subscriptions(_) => Some(QUEUE_VISIBLE),
         Read::Keys(_) | Read::Changes(_) => Some(CACHE_READ),
+        Read::Channels(_) => Some(CHANNEL_READ),
         Read::Namespaces { .. } => Some(CACHE_VISIBLE),
         Read::Entry { .. }
         | Read::Fill { .. }
         | Read::Entries(_)
         | Read::Fetch(_)
         | Read::Queries(_)
+        | Read::Ready(_)
         | Read::Usage { .. }
         | Read::Directory(_)
         | Read::LockValue { .. }
@@ -160,7 +164,7 @@ impl Filter<'_> {
                 }
                 CacheRows { rows, ..page }.encode(&mut out);
             }
-            Read::Changes(_) => {
+            Read::Changes(_) | Read::Channels(_) => {
                 let page = CacheChanges::decode(body)?;
                 let all = cache::read_changes(page.rows)?;
                 for row in all.iter().filter(|row| self.shows(row.key)) {

@@ -162,7 +162,7 @@ impl Leader {
 
         // The read waits for a change, so it becomes a watch.
         if served == Served::NothingToReport {
-            self.watches.begin(step, caller, encoded, deadline);
+            self.watches.begin(&replica.state, step, caller, encoded, deadline);
 
             // If the watch is on a lock's grant, that grant may have begun to upgrade before now.
             return self.watches.track_pending_upgrade(&replica.state, &encoded.read());
@@ -250,7 +250,10 @@ impl Leader {
             Served::Handled => {}
             Served::Deferred => return false,
             Served::ExpiryPending => self.await_expiry(replica, step, caller, encoded, deadline),
-            Served::NothingToReport => unreachable!("the read had an answer, and still has one"),
+            // The answer that a blocked command had may be gone.
+            Served::NothingToReport => {
+                self.watches.begin(&replica.state, step, caller, encoded, deadline);
+            }
         }
         true
     }

@@ -519,8 +519,9 @@ fn request_of(staged: &Staged) -> CacheScripts<'_> {
     CacheScripts::view(staged.proposal().body).expect("it was validated")
 }
 
-/// The keys that encoded steps name. A script's own name is not one.
+/// The keys that encoded steps name. That of a script or a message only selects the shard.
 fn keys_of(encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
+    use steps::Action::{Publish, Script};
     let all = steps::each(encoded).map_while(Result::ok);
-    all.filter(|it| !matches!(it.action, steps::Action::Script(_))).flat_map(|it| it.names())
+    all.filter(|it| !matches!(it.action, Script(_) | Publish { .. })).flat_map(|it| it.names())
 }

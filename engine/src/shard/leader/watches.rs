@@ -1,5 +1,6 @@
 //! Watches: long polls for a change. A lock's holder watches for waiters or for the loss of its
-//! grant, and a cache client watches for changed keys.
+//! grant, a cache client for changed keys, a Redis subscriber for messages, and a blocked Redis
+//! command for an element.
 //!
 //! # How it works
 //!
@@ -11,7 +12,8 @@
 //! evaluated.
 //!
 //! All cache watches are indexed under a single `Subject`. Each cache watch has a cursor, which
-//! advances past the changes that the watch has already been checked against.
+//! advances past the changes that the watch has already been checked against. The same holds
+//! for the watches of channels. Those of blocked commands are indexed by their keys ([`Waiters`]).
 //!
 //! A watch that times out gets an empty reply, and its client may ask again.
 //!
@@ -29,6 +31,7 @@
 use super::base::Context;
 use super::base::deferred::Item;
 use super::base::reads::{Served, serve};
+use super::base::waiters::Waiters;
 use crate::ids::ConnId;
 use crate::limits::{WATCHES_CLIENT_MAX, WATCHES_MAX, WATCHES_TURN_MAX};
 use crate::machine::{Applied, Outcome};
@@ -45,7 +48,10 @@ use alloc::vec::Vec;
 use wire::command::Command;
 use wire::command::Encoded;
 use wire::command::{LockOp, Op, Read};
-use wire::message::{CacheChanges, CacheWatch, LockMode, LockNotice, LockWatch};
+use wire::layout::Range;
+use wire::message::{
+    CacheChanges, CacheWatch, ChannelWatch, LockMode, LockNotice, LockWatch, QueueRows,
+};
 use wire::{Code, Kind};
 
 /// The key of a lock watch: (hash of the lock's name, fencing token of the watched grant). A token
@@ -54,6 +60,9 @@ type Subject = (u64, u64);
 
 /// The single `Subject` under which all cache watches are indexed.
 const CACHE_SUBJECT: Subject = (0, u64::MAX);
+/// The same for the watches of channels, and for those of blocked commands.
+const CHANNEL_SUBJECT: Subject = (1, u64::MAX);
+const WAITER_SUBJECT: Subject = (2, u64::MAX);
 /// The retry delay for a client that finds no room for another watch, in milliseconds.
 const FULL_RETRY_MS: u32 = 1_000;
 /// The reply to a lock watch that times out.
@@ -91,6 +100,9 @@ pub struct Watches {
     upgrading: BTreeMap<u64, u64>,
     /// The sequence number of the last cache change that the watches have seen.
     last_change: u64,
+    /// The number of the last message that they have seen, and the shard's range at that time.
+    last_message: (u64, Option<Range>),
+    waiters: Waiters,
     /// The id of the newest watch.
     last_id: u64,
     /// The hash key, which is secret because clients choose lock names.
@@ -114,6 +126,8 @@ impl Watches {
             newly_marked: BTreeSet::new(),
             upgrading: BTreeMap::new(),
             last_change: 0,
+            last_message: (0, None),
+            waiters: Waiters::new(secret),
             last_id: 0,
             secret,
         }
@@ -131,12 +145,13 @@ impl Watches {
             return Time::MAX;
         }
         let (ends_at, _) = self.by_end_time.first().expect("each wait ends");
-        if self.marked.is_empty() { *ends_at } else { Time::ZERO }
+        if self.marked.is_empty() { self.waiters.wake_at().min(*ends_at) } else { Time::ZERO }
     }
 
     /// Turns a read that has no answer yet into a watch. The watch ends no later than `deadline`.
     pub fn begin(
         &mut self,
+        state: &State,
         step: &mut Step<'_>,
         caller: Caller,
         encoded: Encoded<'_>,
@@ -172,6 +187,9 @@ impl Watches {
         let id = self.last_id;
         let body = encoded.body.into();
         let ends_at = deadline.min(step.now + millis(wait_ms));
+        if let Read::Ready(request) = read {
+            self.waiters.add(state.machine(), id, request);
+        }
         self.by_subject.insert((subject, id));
         self.by_end_time.insert((ends_at, id));
         self.by_conn.entry(conn).or_default().insert(id);
@@ -195,6 +213,8 @@ impl Watches {
     fn subject_and_wait_ms(&self, read: &Read<'_>) -> (Subject, u32) {
         match read {
             Read::Changes(watch) => (CACHE_SUBJECT, watch.wait_ms),
+            Read::Channels(watch) => (CHANNEL_SUBJECT, watch.wait_ms),
+            Read::Ready(request) => (WAITER_SUBJECT, request.wait_ms),
             Read::LockNotice(watch) => {
                 let fence = if watch.waiters_min == u32::MAX { watch.fence } else { 0 };
                 ((self.secret.hash(watch.name), fence), watch.wait_ms)
@@ -212,20 +232,34 @@ impl Watches {
         }
     }
 
-    /// Advances the cursor of a cache watch that found nothing, so that it is not evaluated against
-    /// the same changes again.
-    fn advance_cursor(&mut self, id: u64) {
-        let cursor = self.last_change + 1;
-        let watch = self.all.get_mut(&id).expect("it was just looked at");
-        if watch.subject == CACHE_SUBJECT
-            && let Read::Changes(asked) = watch.read()
-            && asked.cursor < cursor
-        {
-            let mut body = Vec::with_capacity(watch.body.len());
-            CacheWatch { cursor, ..asked }.encode(&mut body);
-            assert!(body.len() == watch.body.len(), "only the cursor changes");
-            watch.body = body.into();
+    /// Queues the watches of channels for evaluation if there is a new message, or a split.
+    fn mark_channel_watches_if_changed(&mut self, state: &State) {
+        let State::Data(machine) = state else { return };
+        let last = (machine.last_message(), machine.range());
+        if core::mem::replace(&mut self.last_message, last) != last {
+            self.mark(CHANNEL_SUBJECT);
         }
+    }
+
+    /// Advances the cursor of a watch that found nothing, so that it is not evaluated against the
+    /// same changes or messages again.
+    fn advance_cursor(&mut self, id: u64) {
+        let after_changes = self.last_change + 1;
+        let after_messages = self.last_message.0 + 1;
+        let watch = self.all.get_mut(&id).expect("it was just looked at");
+
+        let mut body = Vec::new();
+        match watch.read() {
+            Read::Changes(asked) if asked.cursor < after_changes => {
+                CacheWatch { cursor: after_changes, ..asked }.encode(&mut body);
+            }
+            Read::Channels(asked) if asked.cursor < after_messages => {
+                ChannelWatch { cursor: after_messages, ..asked }.encode(&mut body);
+            }
+            _ => return,
+        }
+        assert!(body.len() == watch.body.len(), "only the cursor changes");
+        watch.body = body.into();
     }
 
     /// If the call that was just applied is about a lock, queues the affected watches for
@@ -293,6 +327,11 @@ impl Watches {
         let listed =
             self.by_subject.remove(&(subject, id)) && self.by_end_time.remove(&(ends_at, id));
         assert!(listed, "every watch is indexed");
+        if subject == WAITER_SUBJECT
+            && let Read::Ready(request) = watch.read()
+        {
+            self.waiters.remove(id, &request);
+        }
 
         let (name, fence) = subject;
         if self.upgrading.get(&name) == Some(&fence) && !self.is_watched(subject) {
@@ -361,6 +400,9 @@ impl Watches {
     #[cold]
     fn evaluate(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.answer_marked(cx, step);
+        if !self.waiters.is_empty() {
+            self.answer_waiters(cx, step);
+        }
         self.end_timed_out(step);
     }
 
@@ -369,6 +411,7 @@ impl Watches {
     fn answer_marked(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let at = cx.replica.read_at(step.now);
         self.mark_cache_watches_if_changed(cx.replica.state.last_change());
+        self.mark_channel_watches_if_changed(&cx.replica.state);
 
         for _ in 0..WATCHES_TURN_MAX {
             let Some(id) = self.next_marked() else { break };
@@ -389,6 +432,26 @@ impl Watches {
                 // The watch is answered. `ExpiryPending` does not occur here, because neither a
                 // lock watch nor a cache watch waits for an expiry to be applied.
                 Served::Handled | Served::ExpiryPending => drop(self.end(id)),
+            }
+        }
+    }
+
+    /// Answers the blocked commands that are due, if their keys can serve them.
+    fn answer_waiters(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let at = cx.replica.read_at(step.now);
+        self.waiters.update(step.now, cx.replica.state.machine());
+
+        for _ in 0..WATCHES_TURN_MAX {
+            let Some((id, chosen)) = self.waiters.next_due() else { break };
+            let watch = &self.all[&id];
+            match serve(&cx.replica.state, at, step, watch.caller, None, &watch.read(), Time::MAX) {
+                Served::NothingToReport => {}
+                Served::Deferred => self.turn_into_deferred_read(id, cx, step),
+                Served::Handled | Served::ExpiryPending => {
+                    let watch = self.end(id).expect("it was just looked at");
+                    let Read::Ready(request) = watch.read() else { unreachable!("it has waited") };
+                    self.waiters.on_answered(step.now, &request, chosen);
+                }
             }
         }
     }
@@ -435,7 +498,11 @@ fn ended_by(op: &LockOp<'_>, applied: &Applied) -> Option<u64> {
 fn reply_empty(step: &mut Step<'_>, caller: Caller, read: &Read<'_>) {
     let mut responder = step.responder();
     match *read {
-        Read::Changes(CacheWatch { cursor, .. }) => {
+        Read::Ready(_) => {
+            let not_ready = QueueRows { cursor: 0, rows: &[] };
+            responder.reply(caller, QueueRows::KIND, |b| not_ready.encode(b));
+        }
+        Read::Changes(CacheWatch { cursor, .. }) | Read::Channels(ChannelWatch { cursor, .. }) => {
             let changes = CacheChanges { cursor, rows: &[] };
             responder.reply(caller, CacheChanges::KIND, |b| changes.encode(b));
         }

@@ -213,7 +213,8 @@ impl Replica {
         let is_compaction_due = machine.is_compacting() || is_finishing_split;
         let compacting = if is_compaction_due { size.cache } else { 0 };
 
-        size + Footprint { disk: size.state(), compacting, ..Footprint::default() }
+        let logs = machine.message_bytes();
+        size + Footprint { disk: size.state(), compacting, logs, ..Footprint::default() }
     }
 
     /// The footprint of the log, the pages of message bodies and the snapshots, and the memory that

@@ -237,6 +237,13 @@ const REDIS: &[(&str, &[&str])] = &[
     ("flush", &["in one entry", "over several entries"]),
     ("conversion", &["to single", "to spread", "turned back", "resumed", "unknown to a front"]),
     ("split", &["in single"]),
+    (
+        "collections",
+        &["Plain in single", "Script in single", "Plain in spread", "Script in spread"],
+    ),
+    ("collections", &["large"]),
+    ("blocked pop", &["served at once", "woken", "timed out", "abandoned"]),
+    ("message", &["by channel", "by pattern", "subscriber disconnected"]),
 ];
 
 /// The coverage table cells of a run with principals. In addition, each kind of request that needs

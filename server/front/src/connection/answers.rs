@@ -33,6 +33,8 @@ pub(super) struct Pending {
 pub(super) enum Answer {
     Ready(Reply),
     Shaped(Shape),
+    /// An attempt of a blocked command, which has no reply if it finds nothing.
+    Attempt(Shape),
     /// A script's shortcut, and the call's limit.
     Shortcut(Arc<Shortcut>, i64),
     /// `WATCH`, with the keys that are new.
@@ -99,6 +101,11 @@ impl Tail {
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// True if the output ends inside the transaction's reply.
+    pub fn is_unfinished(&self) -> bool {
+        self.unsent > 0
     }
 
     pub fn next(&mut self) -> Item {
@@ -217,12 +224,15 @@ impl<G: Guest> Connection<G> {
     pub(super) fn answer_first(&mut self, now: Moment, result: Result<&[u8], Reply>, steps: &[u8]) {
         let Pending { spec, since, answer, .. } = self.pending.pop_front().expect("it is pending");
         self.parts.count_reply(-answer.bytes());
+        if matches!(answer, Answer::Attempt(_)) && !self.finish_attempt(now, since, &result) {
+            return;
+        }
 
         let start = self.begin_reply(result.as_ref().map_or(0, |it| it.len()));
         let out = &mut self.output.bytes;
 
         match (answer, result.map(Reader::new)) {
-            (Answer::Shaped(shape), Ok(mut results)) => {
+            (Answer::Shaped(shape) | Answer::Attempt(shape), Ok(mut results)) => {
                 shape.encode(&mut results, self.protocol, out)
             }
             (Answer::Shortcut(shortcut, limit), Ok(mut results)) => {

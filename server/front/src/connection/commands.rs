@@ -10,7 +10,8 @@ use crate::driver::{Errand, Finished, Guest};
 use client_core::core::Moment;
 use lua::Script;
 use resp::{
-    Args, Command, Context, Eval, Flag, Frame, Plan, Protocol, Reply, ReplyMode, Spec, errors,
+    Args, Command, Context, Eval, Flag, Form, Frame, Plan, Protocol, Reply, ReplyMode, Shape, Spec,
+    errors,
 };
 use std::sync::Arc;
 use wire::auth::{Denial, Need, Scope, Verb};
@@ -46,6 +47,9 @@ impl<G: Guest> Connection<G> {
         if !self.tail.is_empty() {
             self.continue_tail(cx, plan);
             return true;
+        }
+        if self.blocked.is_some() {
+            return self.continue_blocked(cx, plan);
         }
         if self.ending == Ending::Closing {
             return false;
@@ -102,7 +106,7 @@ impl<G: Guest> Connection<G> {
         start
     }
 
-    fn start_words<L: Default>(
+    pub(super) fn start_words<L: Default>(
         &mut self,
         cx: &mut Surroundings<'_, L>,
         plan: &mut Plan,
@@ -127,6 +131,13 @@ impl<G: Guest> Connection<G> {
             return self.prepare(cx, Errand::Authorize);
         }
 
+        if self.subscriber.is_some()
+            && let Some(reply) = self.reply_to_subscriber(spec, words)
+        {
+            self.answer(cx.now, Some(spec), reply);
+            return Start::Started;
+        }
+
         plan.reset(self.context(cx));
         if self.multi.is_some() && !spec.has(Flag::NoMulti) {
             return self.queue(cx, plan, spec, words);
@@ -149,6 +160,8 @@ impl<G: Guest> Connection<G> {
                 self.start_plan(cx, plan, spec, class, Answer::Shaped(shape), Vec::new())
             }),
             Ok(Command::Eval(eval)) => self.start_script(cx, plan, spec, eval, words),
+            Ok(Command::Blocking(it)) => self.start_attempt(cx, plan, spec, it, words),
+            Ok(Command::Publish) => self.publish(cx, plan, spec, words),
             Ok(command) => self.run_control(cx, plan, spec, command),
             Err(error) => return self.reject(cx.now, Some(spec), error),
         };
@@ -157,6 +170,23 @@ impl<G: Guest> Connection<G> {
             self.answer(cx.now, Some(spec), error);
             Start::Started
         })
+    }
+
+    #[inline(never)]
+    fn publish<L: Default>(
+        &mut self,
+        cx: &mut Surroundings<'_, L>,
+        plan: &mut Plan,
+        spec: &'static Spec,
+        words: Args<'_>,
+    ) -> Result<Start, Reply> {
+        self.check_rights(plan)?;
+        let answer = Answer::Shaped(self.shape_of_publish(words));
+        self.start_plan(cx, plan, spec, Class::Deletion, answer, Vec::new())
+    }
+
+    pub(super) fn shape_of_publish(&self, words: Args<'_>) -> Shape {
+        Shape::of_one(Form::Constant(self.guest.count_receivers(words[1])))
     }
 
     fn start_script<L: Default>(
@@ -255,6 +285,7 @@ impl<G: Guest> Connection<G> {
             // The other commands change how replies are sent, or must see all earlier commands.
             _ if !self.pending.is_empty() => return Ok(self.drain()),
             Command::Watch(keys) => return self.watch(cx, plan, spec, &keys),
+            Command::Subscription(it) => return self.change_subscriptions(cx, spec, it),
             Command::Replies(mode) => {
                 self.muting = match mode {
                     ReplyMode::On => Muting::None,
@@ -270,7 +301,7 @@ impl<G: Guest> Connection<G> {
         Ok(Start::Started)
     }
 
-    fn start_errand<L>(
+    fn start_errand<L: Default>(
         &mut self,
         cx: &mut Surroundings<'_, L>,
         spec: &'static Spec,
@@ -281,16 +312,17 @@ impl<G: Guest> Connection<G> {
             Command::Keyspace(_) | Command::Script(_) if self.is_skipping(cx.now) => {
                 return Err(errors::SKIPPED);
             }
-            Command::Auth(..) => self.login = None,
+            Command::Auth(..) => self.forget_login(),
             Command::Hello(hello) => {
                 selected_protocol = hello.protocol;
-                self.login = None;
+                self.forget_login();
             }
             Command::Reset => {
                 self.select(0);
                 self.protocol = Protocol::Resp2;
                 self.muting = Muting::None;
-                self.login = None;
+                self.leave_feed(cx.id, cx.tenants);
+                self.forget_login();
                 self.multi = None;
                 self.watches = Watches::default();
             }
@@ -304,7 +336,7 @@ impl<G: Guest> Connection<G> {
     }
 
     /// Starts an errand that the next command needs, once all earlier commands are answered.
-    fn prepare<L>(&mut self, cx: &mut Surroundings<'_, L>, errand: Errand) -> Start {
+    pub(super) fn prepare<L>(&mut self, cx: &mut Surroundings<'_, L>, errand: Errand) -> Start {
         if self.pending.is_empty() {
             cx.errands.push_back((cx.id, errand));
             self.errand = Some(Running::Preparation);

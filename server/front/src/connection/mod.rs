@@ -4,16 +4,20 @@
 //! |---|---|
 //! | `commands` | parses the next command, and starts it |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
+//! | `blocking` | the commands that wait for an element |
+//! | `subscriptions` | `SUBSCRIBE`, and the messages that follow |
 //! | `routing` | divides a command into parts |
 //! | `parts` | sends the parts in order, and takes their results |
 //! | `answers` | turns the results into replies |
 //! | `table` | the connections of a front |
 
 mod answers;
+mod blocking;
 mod commands;
 mod multi;
 mod parts;
 mod routing;
+mod subscriptions;
 mod table;
 
 pub use answers::SLOW;
@@ -22,12 +26,14 @@ pub(crate) use table::Connections;
 use crate::driver::{Errand, Finished, Guest, Id, Login, View};
 use crate::tenant::Tenants;
 use answers::{Muting, Pending, Tail};
+use blocking::Blocked;
 use client_core::core::Moment;
 use commands::Running;
 use multi::{Multi, Watches};
 use parts::Parts;
 use resp::{Parser, Plan, Protocol, Reply};
 use std::collections::VecDeque;
+use subscriptions::Subscriber;
 
 /// The size of the output at which a connection starts nothing more, in bytes.
 pub const OUTPUT_BYTES_MAX: usize = 128 << 10;
@@ -63,6 +69,8 @@ pub struct Connection<G> {
     login: Option<Login>,
     multi: Option<Multi>,
     watches: Watches,
+    blocked: Option<Box<Blocked>>,
+    subscriber: Option<Box<Subscriber>>,
 
     pending: VecDeque<Pending>,
     parts: Parts,
@@ -126,6 +134,8 @@ impl<G: Guest> Connection<G> {
             login: None,
             multi: None,
             watches: Watches::default(),
+            blocked: None,
+            subscriber: None,
             pending: VecDeque::new(),
             parts: Parts::default(),
             is_draining: false,
@@ -173,8 +183,12 @@ impl<G: Guest> Connection<G> {
     }
 
     /// Has the caller checked again before the next command, because its rights may have changed.
+    /// A subscriber is checked when it is next woken.
     pub fn forget_login(&mut self) {
         self.login = None;
+        if let Some(subscriber) = &mut self.subscriber {
+            subscriber.is_checked = false;
+        }
     }
 
     /// Takes the result of the connection's errand.
@@ -259,6 +273,12 @@ impl<G: Guest> Connection<G> {
             cx.budget -= 1;
         }
 
+        if self.blocked.is_some() {
+            self.withdraw_if_gone(cx);
+        }
+        if self.subscriber.is_some() {
+            self.attend_to_subscriber(cx);
+        }
         if self.is_starved && self.input.unread().is_empty() && self.pending.is_empty() {
             self.skips_until = None;
         }
@@ -270,6 +290,15 @@ impl<G: Guest> Connection<G> {
         {
             self.send_reply(cx.now, cx.now, None, &error);
         }
+    }
+
+    /// Ends the connection's wait and its subscriptions.
+    pub(crate) fn on_removed<L: Default>(&mut self, id: Id, tenants: &mut Tenants<L>) {
+        if self.blocked.is_some() {
+            self.withdraw(id, tenants);
+            self.end_blocking();
+        }
+        self.leave_feed(id, tenants);
     }
 
     /// Reserves the buffers. A burst of input can take them past their limit in one step, so an
@@ -304,7 +333,14 @@ impl<G: Guest> Connection<G> {
         let queued_bytes = self.multi.as_ref().map_or(0, Multi::bytes);
         let watched_bytes = self.watches.bytes();
         let reply_bytes = self.output.bytes.len() + self.tail.bytes();
-        input_bytes + queued_bytes + watched_bytes + self.parts.bytes() + reply_bytes
+        let waiting_bytes = self.blocked.as_deref().map_or(0, Blocked::bytes)
+            + self.subscriber.as_deref().map_or(0, Subscriber::bytes);
+        input_bytes
+            + queued_bytes
+            + watched_bytes
+            + waiting_bytes
+            + self.parts.bytes()
+            + reply_bytes
     }
 }
 

@@ -9,7 +9,9 @@ use super::routing::Class;
 use super::{Connection, Surroundings};
 use crate::driver::Guest;
 use lua::Script;
-use resp::{Args, Command, Key, Plan, Reply, ScriptCommand, Spec, WORD_BYTES, errors, next_result};
+use resp::{
+    Args, Blocking, Command, Key, Plan, Reply, ScriptCommand, Spec, WORD_BYTES, errors, next_result,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::auth::{Need, Scope, Verb};
 use wire::bytes::Reader;
@@ -22,6 +24,7 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of watched keys.
 const WATCHED_MAX: usize = 10_000;
 const KEYSPACE_FIRST: &str = "EXECABORT KEYS, SCAN, DBSIZE and the flushes run after the rest of a transaction, so they must follow all commands on keys";
+const NO_SUBSCRIPTIONS: &str = "ERR subscriptions cannot change inside a transaction";
 
 /// The commands queued since `MULTI`.
 #[derive(Default)]
@@ -154,6 +157,9 @@ impl<G: Guest> Connection<G> {
         let is_watched = !keys.is_empty();
         let Planned { items, scripts, has_selection, .. } = self.plan_queued(plan, multi)?;
         self.check_rights(plan).map_err(discarded)?;
+        if plan.context.layout == KeyLayout::Spread {
+            plan.keep_messages_with_keys();
+        }
 
         let has_tail = items.iter().any(|item| matches!(item, Item::Due(..)));
         if plan.units().is_empty() {
@@ -191,10 +197,16 @@ impl<G: Guest> Connection<G> {
 
             let units_before = plan.units().len();
             let item = match spec.parse(&words, plan) {
-                Ok(Command::Data(_) | Command::Eval(_)) if planned.has_keyspace => {
+                Ok(Command::Data(_) | Command::Blocking(_) | Command::Eval(_))
+                    if planned.has_keyspace =>
+                {
                     return Err(Reply::error(KEYSPACE_FIRST));
                 }
-                Ok(Command::Data(shape)) => Item::Shaped(shape),
+                Ok(Command::Data(shape) | Command::Blocking(Blocking { shape, .. })) => {
+                    Item::Shaped(shape)
+                }
+                Ok(Command::Publish) => Item::Shaped(self.shape_of_publish(&words)),
+                Ok(Command::Subscription(_)) => Item::Ready(Reply::error(NO_SUBSCRIPTIONS)),
                 Ok(Command::Eval(eval)) => {
                     self.check_may_run_scripts()?;
                     let script = self.find_script(eval, &words).ok_or(errors::NOSCRIPT);

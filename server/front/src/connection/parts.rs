@@ -23,6 +23,7 @@ use wire::auth::PrincipalId;
 use wire::bytes::Reader;
 use wire::cache::ops::When;
 use wire::cache::steps::Action;
+use wire::cache::steps::collections::Access;
 use wire::cache::steps::results::Value;
 use wire::layout::Layout;
 use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
@@ -53,11 +54,11 @@ pub(super) struct Parts {
     lanes: Vec<(Place, usize)>,
     pub overlap: Overlap,
     /// The principal whose client sends them, and the last known position of that tenant.
-    tenant: (PrincipalId, usize),
+    pub tenant: (PrincipalId, usize),
     /// The last time at which the connection has moved on. Waiting for that is no timeout.
     pub progressed_at: Moment,
     /// True if the result of the last write suggests that it has had no effect.
-    was_write_void: bool,
+    pub was_write_void: bool,
 }
 
 enum State {
@@ -376,6 +377,7 @@ impl<G: Guest> Connection<G> {
             _ if is_large || part.is_declined => Kind::Staged,
             Traits { has_script: true, .. } => Kind::Script,
             Traits { writes: true, .. } if may_try && is_conditional(steps) => Kind::Trial,
+            Traits { writes: true, .. } if self.blocked.is_some() => Kind::Pop,
             Traits { writes: true, .. } => Kind::Write,
             _ => Kind::Read,
         };
@@ -508,7 +510,8 @@ impl<G: Guest> Connection<G> {
 #[cold]
 fn is_conditional(steps: &[u8]) -> bool {
     decoded(steps).all(|step| match step.action {
-        Action::Rename(..) => false,
+        Action::Rename(..) | Action::Publish { .. } => false,
+        Action::Collection(call) => matches!(call.op.access(), Access::Read | Access::Take),
         Action::Put(_, _, When::Absent | When::Present)
         | Action::Delete
         | Action::Expire(..)

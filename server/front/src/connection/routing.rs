@@ -10,6 +10,7 @@ use super::{Connection, Surroundings};
 use crate::driver::Guest;
 use crate::tenant::{Part, target_of};
 use lua::Script;
+use resp::staged::Support;
 use resp::{Plan, Reply, Spec, Traits, decoded, errors};
 use std::collections::HashMap;
 use wire::cache::redis::{Epoch, KeyLayout};
@@ -23,7 +24,8 @@ pub(super) enum Class {
     Read,
     /// A write that reads no value.
     Update,
-    /// Clients release locks with it, so it must not overtake the writes that they protect.
+    /// A deletion or a message. Clients release locks with the one, and announce changes with the
+    /// other, so it must not overtake earlier writes.
     Deletion,
     Script,
     /// A transaction, or a write that also reads.
@@ -111,6 +113,10 @@ impl<G: Guest> Connection<G> {
         if let Some(refusal) = &cx.view.refusal {
             return Err(refusal.clone());
         }
+        let traits = plan.traits();
+        if traits.needs_shard && cx.view.support < Support::Steps {
+            return Err(errors::NEEDS_STEPS);
+        }
         if self.is_skipping(cx.now) {
             return Err(errors::SKIPPED);
         }
@@ -132,7 +138,6 @@ impl<G: Guest> Connection<G> {
         let Some(overlap) = overlap else { return Ok(self.drain()) };
         self.parts.overlap = overlap;
 
-        let traits = plan.traits();
         let mut pending = Pending::new(spec, cx.now, answer, traits.writes);
         let part = |traits, scripts| Part::new(cx.now, traits, scripts);
         match divided {

@@ -173,6 +173,33 @@ impl<G: Guest> Recipients for Connections<G> {
         }
     }
 
+    fn on_wait_ended(&mut self, id: Id, is_ready: Result<bool, Reply>) {
+        if let Some(connection) = self.wake(id) {
+            connection.on_wait_ended(is_ready);
+        }
+    }
+
+    fn on_caught_up(&mut self, id: Id, result: Result<(), Reply>) {
+        if let Some(connection) = self.wake(id) {
+            connection.on_caught_up(result);
+        }
+    }
+
+    fn on_message(&mut self, id: Id, words: &[&[u8]]) {
+        let Some(connection) = self.get(id) else { return };
+        let is_sent = connection.on_message(words);
+        if !is_sent {
+            self.wake(id);
+        }
+        self.note_change(id);
+    }
+
+    fn on_feed_ended(&mut self, id: Id, error: Option<&Reply>) {
+        if let Some(connection) = self.wake(id) {
+            connection.on_feed_ended(error);
+        }
+    }
+
     fn on_tenant_lost(&mut self, now: Moment, id: Id, error: &Reply) {
         if let Some(connection) = self.wake(id) {
             connection.on_tenant_lost(now, error);

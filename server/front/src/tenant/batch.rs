@@ -5,7 +5,7 @@ use super::{Kind, Route};
 use crate::driver::{Emulation, Id, Ticket};
 use client_core::core::{CallId, Moment, Reply, SessionId, ShardRequest};
 use lua::Script;
-use resp::Traits;
+use resp::{Traits, lone_step};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,9 +13,11 @@ use std::rc::Rc;
 use std::time::Duration;
 use wire::Call;
 use wire::cache::redis::Epoch;
-use wire::cache::steps::put_value;
+use wire::cache::steps::{Action, put_value};
 use wire::limits::{APPLY_BYTES_MAX, STEPS_MAX, WINDOW_REPLIES_MAX};
-use wire::message::{CacheCommands, CacheQueries, CacheScripts, CallCancel, SessionClose};
+use wire::message::{
+    CacheAwait, CacheCommands, CacheQueries, CacheScripts, CallCancel, ChannelWatch, SessionClose,
+};
 use wire::request::Facts;
 
 /// The longest time for which a batch collects parts. They share its deadline, so a later one would
@@ -89,8 +91,26 @@ pub struct Ask(Request);
 #[derive(Clone)]
 enum Request {
     List(Rc<List>),
+    Watch(Rc<Watch>),
     Cancel(u64),
     Close(SessionId),
+}
+
+/// A request that may wait in its shard, and changes nothing.
+pub(super) struct Watch {
+    purpose: Purpose,
+    wait_ms: u32,
+    /// The key that selects its shard, if it has one.
+    pub name: Vec<u8>,
+    pub body: Vec<u8>,
+}
+
+/// The sender of a [`Watch`].
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Waiter(Id),
+    /// The feed, for this shard and from this cursor.
+    Feed(u32, u64),
 }
 
 /// The fields of a request with steps.
@@ -101,6 +121,8 @@ struct List {
     /// For scripts, a call whose result the shard should still remember; 0 = none.
     keeps: u64,
     was_sent: Cell<bool>,
+    /// True if it is a pop for a client that is gone.
+    is_withdrawn: Cell<bool>,
     /// The first key.
     name: Vec<u8>,
     steps: Vec<u8>,
@@ -129,6 +151,7 @@ impl Default for List {
             after: Cell::new(0),
             keeps: 0,
             was_sent: Cell::new(false),
+            is_withdrawn: Cell::new(false),
             name: Vec::new(),
             steps: Vec::new(),
             sources: Vec::new(),
@@ -153,6 +176,7 @@ impl Batch {
         list.kind = route.kind;
         list.epoch = route.epoch;
         list.was_sent.set(false);
+        list.is_withdrawn.set(false);
 
         let Batch { list, members, .. } = self;
         assert!(members.is_empty(), "its parts have gone back to their connections");
@@ -178,7 +202,10 @@ impl Batch {
         let Traits { steps, results, .. } = self.traits.and(part.traits);
         let has_room =
             results <= RESULTS_MAX && steps as usize <= STEPS_MAX && bytes <= APPLY_BYTES_MAX;
-        route.kind != Kind::Staged && route.epoch == self.list.epoch && is_as_old && has_room
+        !matches!(route.kind, Kind::Staged | Kind::Pop)
+            && route.epoch == self.list.epoch
+            && is_as_old
+            && has_room
     }
 
     #[inline]
@@ -261,6 +288,12 @@ impl Batch {
         self.list.after.set(0);
     }
 
+    /// Has later attempts of a pop carry a step without effect. If an earlier one was applied, the
+    /// shard still answers with its result.
+    pub fn withdraw(&self) {
+        self.list.is_withdrawn.set(true);
+    }
+
     /// Encodes the source of each script of the parts that `selects` accepts, once.
     fn sources(&self, selects: impl Fn(&Part) -> bool) -> Vec<u8> {
         let parts =
@@ -273,35 +306,66 @@ impl Batch {
     }
 }
 
+impl Watch {
+    pub fn new(purpose: Purpose, wait_ms: u32) -> Watch {
+        Watch { purpose, wait_ms, name: Vec::new(), body: Vec::new() }
+    }
+}
+
+impl Ask {
+    pub(super) fn watch(watch: Watch) -> Ask {
+        Ask(Request::Watch(Rc::new(watch)))
+    }
+
+    /// The sender of the request, if it is a watch.
+    #[inline]
+    pub(super) fn purpose(&self) -> Option<Purpose> {
+        if let Request::Watch(watch) = &self.0 { Some(watch.purpose) } else { None }
+    }
+}
+
 impl ShardRequest for Ask {
     fn facts(&self) -> &'static Facts {
         match &self.0 {
             Request::List(list) if list.kind.is_query() => CacheQueries::FACTS,
-            Request::List(list) if list.kind == Kind::Write => CacheCommands::FACTS,
-            Request::List(_) => CacheScripts::FACTS,
+            Request::List(list) if list.kind == Kind::Script => CacheScripts::FACTS,
+            Request::List(_) => CacheCommands::FACTS,
+            Request::Watch(watch) => match watch.purpose {
+                Purpose::Waiter(_) => CacheAwait::FACTS,
+                Purpose::Feed(..) => ChannelWatch::FACTS,
+            },
             Request::Cancel(_) => CallCancel::FACTS,
             Request::Close(_) => SessionClose::FACTS,
         }
     }
 
     fn name(&self) -> &[u8] {
-        if let Request::List(list) = &self.0 { &list.name } else { &[] }
+        match &self.0 {
+            Request::List(list) => &list.name,
+            Request::Watch(watch) => &watch.name,
+            Request::Cancel(_) | Request::Close(_) => &[],
+        }
     }
 
     fn wait_ms(&self) -> u32 {
-        0
+        if let Request::Watch(watch) = &self.0 { watch.wait_ms } else { 0 }
     }
 
+    /// The deadline of a watch ends its wait in time.
     fn set_wait_ms(&mut self, _: u32) {}
 
     fn bytes(&self) -> usize {
-        let Request::List(list) = &self.0 else { return 0 };
-        list.name.len() + list.steps.len() + list.sources.len()
+        match &self.0 {
+            Request::List(list) => list.name.len() + list.steps.len() + list.sources.len(),
+            Request::Watch(watch) => watch.body.len(),
+            Request::Cancel(_) | Request::Close(_) => 0,
+        }
     }
 
     fn encode(&self, call: Call, out: &mut Vec<u8>) {
         let list = match &self.0 {
             Request::List(list) => &**list,
+            Request::Watch(watch) => return out.extend_from_slice(&watch.body),
             Request::Cancel(waits) => return CallCancel { call, waits: *waits }.encode(out),
             Request::Close(session) => return SessionClose { session: *session }.encode(out),
         };
@@ -314,7 +378,13 @@ impl ShardRequest for Ask {
                 let after = list.after.get();
                 CacheCommands { call, epoch, after, round: 0, name, steps }.encode(out);
             }
-            _ => {
+            Kind::Pop => {
+                let call = keeping(call, list.keeps);
+                let harmless = list.is_withdrawn.get().then(|| lone_step(name, Action::Mark));
+                let steps = harmless.as_ref().unwrap_or(steps);
+                CacheCommands { call, epoch, after: 0, round: 0, name, steps }.encode(out);
+            }
+            Kind::Script | Kind::Staged => {
                 let call = keeping(call, list.keeps);
                 CacheScripts { call, epoch, is_retry, name, steps, sources }.encode(out);
             }

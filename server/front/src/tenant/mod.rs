@@ -5,16 +5,19 @@
 //! that one. So a connection's writes keep their order without waiting for replies.
 
 mod batch;
+mod feed;
 mod replies;
 mod table;
+mod waits;
 
 pub use batch::Ask;
 pub(crate) use batch::{Member, Part};
+pub(crate) use feed::{Feed, PATTERNS_MAX};
 pub(crate) use table::Tenants;
 
 use crate::driver::{Emulation, Id, Ticket};
 use batch::{Batch, COLLECTS_FOR, Flight};
-use client_core::core::{Caller, Core, Moment, SessionKey, ShardRequest, Submission};
+use client_core::core::{CallId, Caller, Core, Moment, SessionKey, ShardRequest, Submission};
 use resp::Reply;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,6 +37,8 @@ const IN_FLIGHT_LOCAL: usize = 40;
 const IN_FLIGHT_MAX: usize = 64;
 /// The size of a tenant's requests in flight at which no further one is sent, in bytes.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+/// The time for which the pop of a blocked command is retried.
+const POP_RETRIED_FOR: Duration = Duration::from_mins(10);
 
 /// A principal that uses a front.
 pub struct Tenant<L> {
@@ -63,6 +68,9 @@ pub struct Tenant<L> {
     /// The shards that remember large results for this client, each with the time at which it is
     /// told that they have arrived, unless another call has done that.
     unconfirmed: BTreeMap<u32, Moment>,
+    /// The blocked connections that wait in a shard.
+    waits: BTreeMap<Id, CallId>,
+    pub(crate) feed: Feed,
     used_at: Moment,
     /// True once it takes no more parts.
     is_retired: bool,
@@ -90,6 +98,18 @@ pub(crate) trait Recipients {
     /// Takes back a part that has had no effect, to send it again.
     fn on_returned(&mut self, target: usize, member: Member, steps: &[u8]);
 
+    /// Takes the end of a blocked command's wait: whether a key is ready, or an error.
+    fn on_wait_ended(&mut self, id: Id, is_ready: Result<bool, Reply>);
+
+    /// Tells a member that its feed has caught up, or has failed to.
+    fn on_caught_up(&mut self, id: Id, result: Result<(), Reply>);
+
+    /// Takes a message for a subscriber.
+    fn on_message(&mut self, id: Id, words: &[&[u8]]);
+
+    /// Tells a member that its feed has forgotten it.
+    fn on_feed_ended(&mut self, id: Id, error: Option<&Reply>);
+
     /// Fails the command for which a connection has waited, because the tenant's client has ended.
     fn on_tenant_lost(&mut self, now: Moment, id: Id, error: &Reply);
 }
@@ -108,6 +128,9 @@ pub(crate) enum Kind {
     Script,
     /// Parts that no shard takes in one entry. Each has a batch of its own.
     Staged,
+    /// The pops of blocked commands. Each has a batch of its own, which is retried until its
+    /// outcome is known, and which can be withdrawn.
+    Pop,
 }
 
 /// The place that a part asks for.
@@ -142,12 +165,14 @@ struct Lane {
     sent: VecDeque<Batch>,
     /// True if the open batch cannot be sent until another one is answered.
     is_stalled: bool,
-    /// True if the open batch's shard is led on the front's node.
-    is_local: bool,
+    /// True if the open batch gains little by collecting parts: its shard is led on the front's
+    /// node, or it takes no other part.
+    is_eager: bool,
 }
 
 impl Kind {
-    const ALL: [Kind; 5] = [Kind::Read, Kind::Trial, Kind::Write, Kind::Script, Kind::Staged];
+    const ALL: [Kind; 6] =
+        [Kind::Read, Kind::Trial, Kind::Write, Kind::Script, Kind::Staged, Kind::Pop];
 
     /// True if the lane's requests are reads.
     #[inline]
@@ -172,7 +197,7 @@ impl Lane {
     /// The time at which the open batch should be sent.
     #[inline]
     fn due_at(&self) -> Moment {
-        let usual = if self.is_local { IN_FLIGHT_LOCAL } else { IN_FLIGHT_USUAL };
+        let usual = if self.is_eager { IN_FLIGHT_LOCAL } else { IN_FLIGHT_USUAL };
         match &self.open {
             Some(_) if !self.is_stalled && self.sent.len() < usual => Moment(0),
             Some(batch) if !self.is_stalled => batch.since + COLLECTS_FOR,
@@ -244,7 +269,7 @@ impl<L> Tenant<L> {
         let leader = self.core.map().and_then(|map| map.placement.get(&shard)).map(|it| it.leader);
 
         let lane = &mut self.lanes[at];
-        lane.is_local = leader.is_some() && leader == self.local_node;
+        lane.is_eager = route.kind == Kind::Pop || (leader.is_some() && leader == self.local_node);
         lane.open = Some(self.spare.pop().unwrap_or_default().reopened(route, since, name));
     }
 
@@ -275,7 +300,8 @@ impl<L> Tenant<L> {
     /// Submits a lane's open batch. Returns false if it must wait.
     fn send(&mut self, now: Moment, at: usize) -> bool {
         let (kind, target) = Kind::of_lane(at);
-        let keeps = if kind == Kind::Script { self.call_followed_by_writes(target) } else { 0 };
+        let can_overtake = matches!(kind, Kind::Script | Kind::Pop);
+        let keeps = if can_overtake { self.call_followed_by_writes(target) } else { 0 };
         let lane = &mut self.lanes[at];
         let is_emulated = lane.open.as_ref().expect("a batch is open").is_emulated();
 
@@ -297,7 +323,8 @@ impl<L> Tenant<L> {
 
         let number = lane.closed;
         let mut batch = lane.close().expect("a batch is open");
-        let limit = self.retry_for.saturating_sub(now.since(batch.since));
+        let retry_for = if kind == Kind::Pop { POP_RETRIED_FOR } else { self.retry_for };
+        let limit = retry_for.saturating_sub(now.since(batch.since));
         if is_emulated {
             let ticket = Ticket {
                 tenant: self.position,
@@ -328,8 +355,9 @@ impl<L> Tenant<L> {
         true
     }
 
-    /// The call that a target's oldest batch of writes in flight follows; 0 = none. Scripts can
-    /// overtake that batch. If they let the shard forget the call, it would refuse the batch.
+    /// The call that a target's oldest batch of writes in flight follows; 0 = none. Scripts and
+    /// pops can overtake that batch. If they let the shard forget the call, it would refuse the
+    /// batch.
     fn call_followed_by_writes(&self, target: usize) -> u64 {
         self.lanes[Kind::Write.lane(target)].sent.front().map_or(0, |batch| batch.follows)
     }
@@ -347,6 +375,13 @@ impl<L> Tenant<L> {
         }
     }
 
+    #[inline]
+    fn serve_feed(&mut self, now: Moment, connections: &mut impl Recipients) {
+        if self.feed.needs_service(self.core.shard_layout()) {
+            self.feed.serve(now, &mut self.core, self.retry_for, connections);
+        }
+    }
+
     /// True if connections wait although the topology is known, and no batch will end their wait.
     #[inline]
     fn has_stranded_waiters(&self) -> bool {
@@ -361,12 +396,13 @@ impl<L> Tenant<L> {
 
     #[inline]
     fn is_idle(&self) -> bool {
-        self.in_flight == 0 && self.collecting.is_empty() && self.waiters.is_empty()
+        let has_parts = self.in_flight > 0 || !self.collecting.is_empty();
+        !has_parts && self.waiters.is_empty() && self.waits.is_empty() && self.feed.is_idle()
     }
 
     #[inline]
     fn wake_at(&self) -> Moment {
-        if self.has_stranded_waiters() {
+        if self.has_stranded_waiters() || self.feed.is_due() {
             return Moment(0);
         }
         let batches = self.collecting.iter().map(|at| self.lanes[*at].due_at());

@@ -1,6 +1,6 @@
 //! Passes the result of a batch to the connections of its parts.
 
-use super::batch::{Batch, Flight};
+use super::batch::{Batch, Flight, Purpose};
 use super::{Ask, Kind, Recipients, Tenant};
 use crate::driver::Ticket;
 use client_core::core::{self, Finished, LinkId, Moment, Obstacle, Outcome};
@@ -85,6 +85,11 @@ impl<L> Tenant<L> {
             }
         }
 
+        self.feed.end(Some(error), connections);
+        for waiter in self.waits.into_keys() {
+            connections.on_wait_ended(waiter, Err(error.clone()));
+        }
+
         // Without the error, they would make another tenant, and wait again.
         for waiter in self.waiters {
             connections.on_tenant_lost(now, waiter, error);
@@ -107,9 +112,15 @@ impl<L> Tenant<L> {
         body: &[u8],
         connections: &mut impl Recipients,
     ) {
-        // Dropping the request lets the batch reuse its buffers.
         let Finished { call, ask, outcome } = finished;
-        drop(ask);
+        match ask.purpose() {
+            Some(Purpose::Waiter(id)) => return self.on_wait_ended(id, call, outcome, connections),
+            Some(Purpose::Feed(shard, cursor)) => {
+                return self.feed.on_finished((shard, cursor), call, outcome, connections);
+            }
+            // Dropping the request lets the batch reuse its buffers.
+            None => drop(ask),
+        }
 
         let is_it = |batch: &Batch| batch.flight == Flight::Call(call) && batch.early.is_none();
         let mut lanes = self.lanes.iter().enumerate();

@@ -1,7 +1,7 @@
 //! The tenants of a front. One is made when its principal first needs it, and is retired when it
 //! has been idle for a while.
 
-use super::{Recipients, Tenant};
+use super::{Feed, Recipients, Tenant};
 use crate::driver::{Emulation, Setup};
 use client_core::core::{Core, Moment};
 use resp::Reply;
@@ -87,11 +87,12 @@ impl<L: Default> Tenants<L> {
         }
     }
 
-    /// Submits the batches that are due.
+    /// Submits the batches that are due, and delivers the messages of channels.
     #[inline]
     pub fn after_commands(&mut self, now: Moment, connections: &mut impl Recipients) {
         for tenant in self.slots.iter_mut().flatten() {
             tenant.send_due(now);
+            tenant.serve_feed(now, connections);
             tenant.collect_finished(now, connections);
         }
     }
@@ -134,6 +135,8 @@ impl<L: Default> Tenants<L> {
             spare: Vec::new(),
             emulations: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
+            waits: BTreeMap::new(),
+            feed: Feed::default(),
             used_at: now,
             is_retired: false,
         });

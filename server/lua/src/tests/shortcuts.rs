@@ -1,7 +1,7 @@
 //! Differential tests of shortcuts against Lua, on one key.
 
-use keyspace::job::{Job, Request};
-use keyspace::{MILLISECOND, Stored};
+use keyspace::MILLISECOND;
+use keyspace::job::{Entry, Job, Request};
 use resp::script::{self, Call, Interpreter, Purpose, ScriptHost};
 use resp::{Command, Context, Plan, Shortcut, Spec, decoded};
 use wire::auth::{PrincipalId, Rights};
@@ -145,8 +145,12 @@ fn run_plan(lua: &mut Lua<'_>, mut plan: Plan, state: &State) -> (Vec<u8>, State
         keys: Vec::new(),
         requests: vec![request],
     };
-    let stored =
-        state.clone().map(|(value, deadline)| Stored { version: 1, deadline, value: value.into() });
+    let stored = state.clone().map(|(value, deadline)| Entry {
+        version: 1,
+        deadline,
+        value: value.into(),
+        collection: None,
+    });
     let effects = script::run(job, Purpose::Staging, lua, &mut |_| Some(stored.clone())).unwrap();
 
     let (mut results, mut state) = (Vec::new(), state.clone());

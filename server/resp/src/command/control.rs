@@ -23,8 +23,8 @@ pub(super) fn wait(args: Args<'_>, _: &mut Plan) -> Parsed {
     integer(args[0])?;
     match integer(args[1]) {
         Ok(0..) => Ok(Command::Wait),
-        Ok(_) => Err(Reply::error("ERR timeout is negative")),
-        Err(_) => Err(Reply::error("ERR timeout is not an integer or out of range")),
+        Ok(_) => Err(errors::NEGATIVE_TIMEOUT),
+        Err(_) => Err(errors::INVALID_TIMEOUT),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::table::COMMANDS;
 use super::{Args, Command, Flag, Parsed, Spec, is, owned};
-use crate::{Pattern, Plan, Reply, errors};
+use crate::{Plan, Reply, errors, key};
+use wire::cache::steps::Action;
 
 pub(super) fn command(args: Args<'_>, plan: &mut Plan) -> Parsed {
     let name = args.first().map_or(b"info".to_vec(), |it| it.to_ascii_lowercase());
@@ -19,7 +20,7 @@ pub(super) fn command(args: Args<'_>, plan: &mut Plan) -> Parsed {
         (b"docs", _) => Reply::Map(Vec::new()),
         (b"list", []) => names(&|_| true),
         (b"list", [option, by, value]) if is(option, "filterby") => {
-            let pattern = Pattern::new(&value.to_ascii_lowercase())?;
+            let pattern = crate::pattern(&value.to_ascii_lowercase())?;
             names(&|spec| match &by.to_ascii_lowercase()[..] {
                 b"pattern" => pattern.matches(spec.name.as_bytes()),
                 b"aclcat" => categories(spec).any(|it| is(value, &it[1..])),
@@ -43,6 +44,7 @@ fn info(spec: &Spec) -> Reply {
             Flag::ReadOnly => flags.push(Reply::status("readonly")),
             Flag::NoScript => flags.push(Reply::status("noscript")),
             Flag::NoAuth => flags.push(Reply::status("no_auth")),
+            Flag::Blocks => flags.push(Reply::status("blocking")),
             Flag::NoMulti => {}
             Flag::Keyed(first, last, step) => keys = [first, last, step],
         }
@@ -76,11 +78,19 @@ fn keys(frame: Args<'_>, plan: &Plan) -> Result<Reply, Reply> {
     let keys = match (parsed, spec.key_positions()) {
         (Some(Command::Eval(eval)), _) => eval.keys_and_args(frame).0.to_vec(),
         (_, Some((first, last, step))) => {
-            let last = usize::try_from(last).unwrap_or(frame.len() - 1);
+            let last =
+                usize::try_from(last).unwrap_or(frame.len() - usize::from(last.unsigned_abs()));
             frame[first..=last].iter().step_by(step).copied().collect()
         }
-        // `MEMORY USAGE` has its key after its subcommand.
-        (Some(Command::Data(_)), None) => vec![frame[2]],
+        // The positions of these commands' keys depend on their other arguments.
+        (Some(Command::Data(_) | Command::Blocking(_)), None) => {
+            let first = scratch.steps().next().expect("the command has a step");
+            let mut keys = vec![first.key];
+            if let Action::Collection(call) = first.action {
+                keys.extend(call.other_keys());
+            }
+            keys.into_iter().map(|it| key::original(plan.context.prefix(), it)).collect()
+        }
         _ => return Err(Reply::error("ERR The command has no key arguments")),
     };
     Ok(Reply::Array(owned(&keys).into_iter().map(Reply::Bulk).collect()))

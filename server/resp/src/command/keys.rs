@@ -100,31 +100,35 @@ pub(super) fn memory(args: Args<'_>, plan: &mut Plan) -> Parsed {
     };
 
     let stored = plan.context.key(key)?;
-    one(plan, key, Action::Length, Form::Size((stored.len() + stored.header().len()) as u16))
+    one(plan, key, Action::Describe, Form::Size((stored.len() + stored.header().len()) as u16))
 }
 
 pub(super) fn keys(args: Args<'_>, _: &mut Plan) -> Parsed {
-    Ok(Command::Keyspace(Keyspace::Keys(Pattern::new(args[0])?)))
+    Ok(Command::Keyspace(Keyspace::Keys(crate::pattern(args[0])?)))
 }
 
 pub(super) fn scan(args: Args<'_>, _: &mut Plan) -> Parsed {
-    let cursor = std::str::from_utf8(args[0]).ok().and_then(|it| it.parse().ok());
-    let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
+    let cursor = cursor(args[0])?;
     let (options, []) = args[1..].as_chunks() else { return Err(errors::SYNTAX) };
-    let (mut pattern, mut count, mut wants_strings) = (Pattern::any(), 10, true);
+
+    let mut pattern = Pattern::any();
+    let mut count = 10;
+    let mut type_name = None;
     for [option, value] in options {
         if is(option, "match") {
-            pattern = Pattern::new(value)?;
+            pattern = crate::pattern(value)?;
         } else if is(option, "count") && integer(value)? > 0 {
             count = usize::try_from(integer(value)?).unwrap_or(usize::MAX);
         } else if is(option, "type") {
-            wants_strings = is(value, "string");
+            type_name = Some(value.to_ascii_lowercase().into());
         } else {
             return Err(errors::SYNTAX);
         }
     }
-    Ok(match wants_strings {
-        true => Command::Keyspace(Keyspace::Scan(cursor, pattern, count)),
-        false => Command::Reply(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())])),
-    })
+    Ok(Command::Keyspace(Keyspace::Scan(cursor, pattern, count, type_name)))
+}
+
+pub(super) fn cursor(text: &[u8]) -> Result<u64, Reply> {
+    let cursor = str::from_utf8(text).ok().and_then(|it| it.parse().ok());
+    cursor.ok_or(Reply::error("ERR invalid cursor"))
 }

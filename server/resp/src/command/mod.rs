@@ -1,5 +1,7 @@
 //! The table of supported Redis commands, and the parsing of their arguments.
 
+mod channels;
+mod collections;
 mod control;
 mod describe;
 mod keys;
@@ -7,10 +9,12 @@ mod scripts;
 mod strings;
 mod table;
 
+pub use channels::Subscription;
+pub(crate) use collections::streams::Id as StreamId;
 pub use scripts::Eval;
 pub use table::{COMMANDS, Flag, Spec};
 
-use crate::{Key, Pattern, Protocol, Reply, Shape, errors};
+use crate::{Blocking, Key, Pattern, Protocol, Reply, Shape, errors};
 use bytes::Bytes;
 use wire::cache::ops;
 
@@ -22,6 +26,14 @@ pub type Args<'a> = &'a [&'a [u8]];
 pub enum Command {
     /// A command on keys, whose steps have been added to the plan.
     Data(Shape),
+    /// The same for a command that waits while it finds nothing.
+    Blocking(Blocking),
+    /// `PUBLISH`, whose step has been added to the plan. Its reply is the number of receivers.
+    Publish,
+    /// `SUBSCRIBE` and its like.
+    Subscription(Subscription),
+    /// `PUBSUB`, with its subcommand and arguments.
+    PubSub(Vec<Bytes>),
     /// A call of a script. Its steps are added once the script has been found.
     Eval(Eval),
     /// A command whose reply is already determined by parsing, such as `ECHO`.
@@ -71,8 +83,8 @@ pub enum Command {
 pub enum Keyspace {
     /// `KEYS`.
     Keys(Pattern),
-    /// `SCAN`: the cursor, the pattern, and the number of keys that are wanted.
-    Scan(u64, Pattern, usize),
+    /// `SCAN`: the cursor, the pattern, the number of keys that are wanted, and their type's name.
+    Scan(u64, Pattern, usize, Option<Bytes>),
     /// `DBSIZE`.
     Size,
     /// `FLUSHDB`.

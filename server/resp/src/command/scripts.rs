@@ -103,6 +103,10 @@ pub(super) fn script(args: Args<'_>, _: &mut Plan) -> Parsed {
 pub(super) fn function(args: Args<'_>, _: &mut Plan) -> Parsed {
     match is(args[0], "flush") {
         true => flush(&args[1..], Command::Reply(Reply::OK)),
-        false => Err(errors::subcommand("function", args[0])),
+        false => {
+            let unknown = errors::subcommand("function", args[0]);
+            let text = unknown.error_text().unwrap_or_default();
+            Err(Reply::error([text, b" (Tercet has no functions)"].concat()))
+        }
     }
 }

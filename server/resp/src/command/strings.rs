@@ -29,10 +29,10 @@ pub(super) fn each(plan: &mut Plan, keys: Args<'_>, action: Action<'_>, form: Fo
     Ok(shaped(keys.len(), form))
 }
 
-/// Plans a write whose reply is the key's previous value.
+/// Plans a write whose reply is the key's previous value. It leaves a collection as it is.
 pub(super) fn exchange(plan: &mut Plan, key: &[u8], action: Action<'_>) -> Parsed {
     plan.add(Place::First, key, Action::Get)?;
-    plan.add(Place::Next, key, action)?;
+    plan.add(Place::IfTrue, key, action)?;
     Ok(shaped(2, Form::Value))
 }
 
@@ -103,7 +103,7 @@ pub(super) fn set(args: Args<'_>, plan: &mut Plan) -> Parsed {
     let mut results = 1;
     if options.returns_old {
         plan.add(place, key, Action::Get)?;
-        place = Place::Next;
+        place = Place::IfTrue;
         results += 1;
     }
     if let Some(test) = options.test {

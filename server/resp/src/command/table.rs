@@ -1,13 +1,24 @@
 //! The table of commands.
 
+use super::collections::lists::{self, Creates};
+use super::collections::{
+    count, hashes, members, pop, pop_blocking, pop_several, pop_several_blocking, sets, sorted,
+    streams,
+};
 use super::keys::{self, Unit};
 use super::strings::{self, each, exchange, number, one, put};
-use super::{Args, Command, Keyspace, Parsed, control, describe, integer, owned, scripts};
+use super::{
+    Args, Command, Keyspace, Parsed, channels, control, describe, integer, owned, scripts,
+};
 use crate::{Form, Plan, Reply, errors};
-use Flag::{Keyed, NoAuth, NoMulti, NoScript, ReadOnly, Write};
+use Flag::{Blocks, Keyed, NoAuth, NoMulti, NoScript, ReadOnly, Write};
 use bytes::Bytes;
 use wire::cache::ops::When;
 use wire::cache::steps::Action;
+use wire::cache::steps::collections::Combination::{Difference, Intersection, Union};
+use wire::cache::steps::collections::End::{First, Last};
+use wire::cache::steps::collections::Kind::{Hash, List, Set, SortedSet, Stream};
+use wire::cache::steps::collections::{Bounds, Detail, Op, Part};
 
 /// A property of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,6 +27,8 @@ pub enum Flag {
     Write,
     /// The command reads keys, and changes none.
     ReadOnly,
+    /// The command may wait for an element.
+    Blocks,
     /// Scripts cannot call the command.
     NoScript,
     /// The command is accepted before authentication.
@@ -67,7 +80,7 @@ impl Spec {
         COMMANDS.element_offset(self).expect("every command is in the table")
     }
 
-    /// The positions of the first and the last key, and the step. A negative one is the last word.
+    /// The positions of the first and the last key, and the step. -1 is the last word.
     pub(super) fn key_positions(&self) -> Option<(usize, i8, usize)> {
         self.flags.iter().find_map(|flag| match *flag {
             Keyed(first, last, step) => Some((first as usize, last, step as usize)),
@@ -118,6 +131,8 @@ const WRITES: &[Flag] = &[Write, Keyed(1, 1, 1)];
 const WRITES_ALL: &[Flag] = &[Write, Keyed(1, -1, 1)];
 const WRITES_PAIRS: &[Flag] = &[Write, Keyed(1, -1, 2)];
 const WRITES_TWO: &[Flag] = &[Write, Keyed(1, 2, 1)];
+const POPS_BLOCKING: &[Flag] = &[Write, Blocks, Keyed(1, -2, 1)];
+const MOVES_BLOCKING: &[Flag] = &[Write, Blocks, Keyed(1, 2, 1)];
 const CONNECTION: &[Flag] = &[NoScript, NoAuth];
 const IMMEDIATE: &[Flag] = &[NoScript, NoMulti];
 
@@ -127,6 +142,14 @@ const IMMEDIATE: &[Flag] = &[NoScript, NoMulti];
 pub static COMMANDS: &[Spec] = &[
     spec("append", 3, WRITES, |a, p| number(p, a[0], Action::Append(a[1]))),
     spec("auth", -2, CONNECTION, control::auth),
+    spec("blmove", 6, MOVES_BLOCKING, lists::move_end_blocking),
+    spec("blmpop", -5, &[Write, Blocks], |a, p| pop_several_blocking(a, p, List)),
+    spec("blpop", -3, POPS_BLOCKING, |a, p| pop_blocking(a, p, List, First)),
+    spec("brpop", -3, POPS_BLOCKING, |a, p| pop_blocking(a, p, List, Last)),
+    spec("brpoplpush", 4, MOVES_BLOCKING, lists::move_end_blocking),
+    spec("bzmpop", -5, &[Write, Blocks], |a, p| pop_several_blocking(a, p, SortedSet)),
+    spec("bzpopmax", -3, POPS_BLOCKING, |a, p| pop_blocking(a, p, SortedSet, Last)),
+    spec("bzpopmin", -3, POPS_BLOCKING, |a, p| pop_blocking(a, p, SortedSet, First)),
     spec("client", -2, &[NoScript], control::client),
     spec("command", -1, &[], describe::command),
     spec("config", -2, &[NoScript], |a, _| Ok(Command::Config(owned(a)))),
@@ -154,12 +177,41 @@ pub static COMMANDS: &[Spec] = &[
     spec("getex", -2, WRITES, strings::get_and_expire),
     spec("getrange", 4, READS, strings::get_range),
     spec("getset", 3, WRITES, |a, p| exchange(p, a[0], put(a[1], When::Always))),
+    spec("hdel", -3, WRITES, |a, p| members::remove(a, p, Hash)),
     spec("hello", -1, CONNECTION, control::hello),
+    spec("hexists", 3, READS, |a, p| members::look(a, p, Hash, Detail::Presence)),
+    spec("hget", 3, READS, |a, p| members::look(a, p, Hash, Detail::Value)),
+    spec("hgetall", 2, READS, |a, p| members::all(a, p, Hash, Part::Both)),
+    spec("hincrby", 4, WRITES, hashes::add),
+    spec("hincrbyfloat", 4, WRITES, hashes::add_float),
+    spec("hkeys", 2, READS, |a, p| members::all(a, p, Hash, Part::Name)),
+    spec("hlen", 2, READS, |a, p| count(a, p, Hash)),
+    spec("hmget", -3, READS, |a, p| members::look_at_each(a, p, Hash, Detail::Value)),
+    spec("hmset", -4, WRITES, |a, p| hashes::set(a, p, "hmset", Form::Ok)),
+    spec("hrandfield", -2, READS, |a, p| members::sample(a, p, Hash)),
+    spec("hscan", -3, READS, |a, p| members::scan(a, p, Hash)),
+    spec("hset", -4, WRITES, |a, p| hashes::set(a, p, "hset", Form::Sum)),
+    spec("hsetnx", 4, WRITES, hashes::set_if_absent),
+    spec("hstrlen", 3, READS, |a, p| members::look(a, p, Hash, Detail::Length)),
+    spec("hvals", 2, READS, |a, p| members::all(a, p, Hash, Part::Value)),
     spec("incr", 2, WRITES, |a, p| number(p, a[0], Action::Add(1))),
     spec("incrby", 3, WRITES, |a, p| number(p, a[0], Action::Add(integer(a[1])?))),
     spec("incrbyfloat", 3, WRITES, |a, p| one(p, a[0], Action::AddFloat(a[1]), Form::Value)),
     spec("info", -1, &[NoScript], |a, _| Ok(Command::Info(owned(a)))),
-    spec("keys", 2, &[ReadOnly, NoScript], keys::keys),
+    spec("keys", 2, &[ReadOnly], keys::keys),
+    spec("lindex", 3, READS, lists::index),
+    spec("linsert", 5, WRITES, lists::insert),
+    spec("llen", 2, READS, |a, p| count(a, p, List)),
+    spec("lmove", 5, WRITES_TWO, lists::move_end),
+    spec("lmpop", -4, &[Write], |a, p| pop_several(a, p, List)),
+    spec("lpop", -2, WRITES, |a, p| pop(a, p, List, First)),
+    spec("lpos", -3, READS, lists::positions),
+    spec("lpush", -3, WRITES, |a, p| lists::push(a, p, First, Creates::Yes)),
+    spec("lpushx", -3, WRITES, |a, p| lists::push(a, p, First, Creates::No)),
+    spec("lrange", 4, READS, lists::range),
+    spec("lrem", 4, WRITES, lists::remove),
+    spec("lset", 4, WRITES, lists::replace),
+    spec("ltrim", 4, WRITES, lists::trim),
     spec("memory", -2, &[ReadOnly], keys::memory),
     spec("mget", -2, READS_ALL, |a, p| each(p, a, Action::Get, Form::Values)),
     spec("mset", -3, WRITES_PAIRS, strings::set_all),
@@ -171,30 +223,96 @@ pub static COMMANDS: &[Spec] = &[
     spec("pexpiretime", 2, READS, |a, p| keys::ttl(a, p, Unit::UNIX_MS)),
     spec("ping", -1, &[], control::ping),
     spec("psetex", 4, WRITES, |a, p| strings::set_with_ttl(a, p, Unit::MS, "psetex")),
+    spec("psubscribe", -2, &[NoScript], |a, _| channels::subscribe(a, true)),
     spec("pttl", 2, READS, |a, p| keys::ttl(a, p, Unit::MS)),
+    spec("publish", 3, &[], channels::publish),
+    spec("pubsub", -2, &[NoScript], |a, _| Ok(Command::PubSub(owned(a)))),
+    spec("punsubscribe", -1, &[NoScript], |a, _| channels::unsubscribe(a, true)),
     spec("quit", -1, &[NoScript, NoAuth, NoMulti], |_, _| Ok(Command::Quit)),
     spec("rename", 3, WRITES_TWO, |a, p| keys::rename(a, p, When::Always)),
     spec("renamenx", 3, WRITES_TWO, |a, p| keys::rename(a, p, When::Absent)),
     spec("reset", 1, &[NoScript, NoAuth, NoMulti], |_, _| Ok(Command::Reset)),
     spec("role", 1, &[NoScript], control::role),
+    spec("rpop", -2, WRITES, |a, p| pop(a, p, List, Last)),
+    spec("rpoplpush", 3, WRITES_TWO, lists::move_end),
+    spec("rpush", -3, WRITES, |a, p| lists::push(a, p, Last, Creates::Yes)),
+    spec("rpushx", -3, WRITES, |a, p| lists::push(a, p, Last, Creates::No)),
+    spec("sadd", -3, WRITES, sets::add),
     spec("scan", -2, &[ReadOnly, NoScript], keys::scan),
+    spec("scard", 2, READS, |a, p| count(a, p, Set)),
     spec("script", -2, &[NoScript], scripts::script),
+    spec("sdiff", -2, READS_ALL, |a, p| sets::combine(a, p, Difference)),
+    spec("sdiffstore", -3, WRITES_ALL, |a, p| sets::combine_into(a, p, Difference)),
     spec("select", 2, &[], control::select),
     spec("set", -3, WRITES, strings::set),
     spec("setex", 4, WRITES, |a, p| strings::set_with_ttl(a, p, Unit::SECONDS, "setex")),
     spec("setnx", 3, WRITES, |a, p| number(p, a[0], put(a[1], When::Absent))),
     spec("setrange", 4, WRITES, strings::set_range),
+    spec("sinter", -2, READS_ALL, |a, p| sets::combine(a, p, Intersection)),
+    spec("sintercard", -3, &[ReadOnly], |a, p| sets::count_common(a, p, Set)),
+    spec("sinterstore", -3, WRITES_ALL, |a, p| sets::combine_into(a, p, Intersection)),
+    spec("sismember", 3, READS, |a, p| members::look(a, p, Set, Detail::Presence)),
     spec("slowlog", -2, &[NoScript], |a, _| Ok(Command::SlowLog(owned(a)))),
+    spec("smembers", 2, READS, |a, p| members::all(a, p, Set, Part::Name)),
+    spec("smismember", -3, READS, |a, p| members::look_at_each(a, p, Set, Detail::Presence)),
+    spec("smove", 4, WRITES_TWO, sets::move_member),
+    spec("spop", -2, WRITES, sets::pop),
+    spec("srandmember", -2, READS, |a, p| members::sample(a, p, Set)),
+    spec("srem", -3, WRITES, |a, p| members::remove(a, p, Set)),
+    spec("sscan", -3, READS, |a, p| members::scan(a, p, Set)),
     spec("strlen", 2, READS, |a, p| number(p, a[0], Action::Length)),
+    spec("subscribe", -2, &[NoScript], |a, _| channels::subscribe(a, false)),
     spec("substr", 4, READS, strings::get_range),
+    spec("sunion", -2, READS_ALL, |a, p| sets::combine(a, p, Union)),
+    spec("sunionstore", -3, WRITES_ALL, |a, p| sets::combine_into(a, p, Union)),
     spec("time", 1, &[], control::time),
     spec("touch", -2, READS_ALL, |a, p| each(p, a, Action::Ttl, Form::Count)),
     spec("ttl", 2, READS, |a, p| keys::ttl(a, p, Unit::SECONDS)),
-    spec("type", 2, READS, |a, p| one(p, a[0], Action::Ttl, Form::Type)),
+    spec("type", 2, READS, |a, p| one(p, a[0], Action::Describe, Form::Type)),
     spec("unlink", -2, WRITES_ALL, |a, p| each(p, a, Action::Delete, Form::Sum)),
+    spec("unsubscribe", -1, &[NoScript], |a, _| channels::unsubscribe(a, false)),
     spec("unwatch", 1, &[NoScript], |_, _| Ok(Command::Unwatch)),
     spec("wait", 3, &[NoScript], control::wait),
     spec("watch", -2, &[NoScript, NoMulti, Keyed(1, -1, 1)], control::watch),
+    spec("xadd", -5, WRITES, streams::add),
+    spec("xdel", -3, WRITES, streams::remove),
+    spec("xlen", 2, READS, |a, p| count(a, p, Stream)),
+    spec("xrange", -4, READS, |a, p| streams::range(a, p, First)),
+    spec("xread", -4, &[ReadOnly, Blocks], streams::read),
+    spec("xrevrange", -4, READS, |a, p| streams::range(a, p, Last)),
+    spec("xtrim", -4, WRITES, streams::trim),
+    spec("zadd", -4, WRITES, sorted::add),
+    spec("zcard", 2, READS, |a, p| count(a, p, SortedSet)),
+    spec("zcount", 4, READS, |a, p| sorted::on_range(a, p, Op::CountRange, Bounds::Score)),
+    spec("zdiff", -3, &[ReadOnly], |a, p| sets::combine_sorted(a, p, Difference, "zdiff")),
+    spec("zdiffstore", -4, &[Write], |a, p| sets::combine_sorted(a, p, Difference, "zdiffstore")),
+    spec("zincrby", 4, WRITES, sorted::increment),
+    spec("zinter", -3, &[ReadOnly], |a, p| sets::combine_sorted(a, p, Intersection, "zinter")),
+    spec("zintercard", -3, &[ReadOnly], |a, p| sets::count_common(a, p, SortedSet)),
+    spec("zinterstore", -4, &[Write], |a, p| sets::combine_sorted(a, p, Intersection, "zinterstore")),
+    spec("zlexcount", 4, READS, |a, p| sorted::on_range(a, p, Op::CountRange, Bounds::Member)),
+    spec("zmpop", -4, &[Write], |a, p| pop_several(a, p, SortedSet)),
+    spec("zmscore", -3, READS, |a, p| members::look_at_each(a, p, SortedSet, Detail::Value)),
+    spec("zpopmax", -2, WRITES, |a, p| pop(a, p, SortedSet, Last)),
+    spec("zpopmin", -2, WRITES, |a, p| pop(a, p, SortedSet, First)),
+    spec("zrandmember", -2, READS, |a, p| members::sample(a, p, SortedSet)),
+    spec("zrange", -4, READS, |a, p| sorted::range(a, p, None)),
+    spec("zrangebylex", -4, READS, |a, p| sorted::range(a, p, Some((Bounds::Member, First)))),
+    spec("zrangebyscore", -4, READS, |a, p| sorted::range(a, p, Some((Bounds::Score, First)))),
+    spec("zrangestore", -5, WRITES_TWO, sorted::range_into),
+    spec("zrank", -3, READS, |a, p| sorted::rank(a, p, First)),
+    spec("zrem", -3, WRITES, |a, p| members::remove(a, p, SortedSet)),
+    spec("zremrangebylex", 4, WRITES, |a, p| sorted::on_range(a, p, Op::RemoveRange, Bounds::Member)),
+    spec("zremrangebyrank", 4, WRITES, |a, p| sorted::on_range(a, p, Op::RemoveRange, Bounds::Rank)),
+    spec("zremrangebyscore", 4, WRITES, |a, p| sorted::on_range(a, p, Op::RemoveRange, Bounds::Score)),
+    spec("zrevrange", -4, READS, |a, p| sorted::range(a, p, Some((Bounds::Rank, Last)))),
+    spec("zrevrangebylex", -4, READS, |a, p| sorted::range(a, p, Some((Bounds::Member, Last)))),
+    spec("zrevrangebyscore", -4, READS, |a, p| sorted::range(a, p, Some((Bounds::Score, Last)))),
+    spec("zrevrank", -3, READS, |a, p| sorted::rank(a, p, Last)),
+    spec("zscan", -3, READS, |a, p| members::scan(a, p, SortedSet)),
+    spec("zscore", 3, READS, |a, p| members::look(a, p, SortedSet, Detail::Value)),
+    spec("zunion", -3, &[ReadOnly], |a, p| sets::combine_sorted(a, p, Union, "zunion")),
+    spec("zunionstore", -4, &[Write], |a, p| sets::combine_sorted(a, p, Union, "zunionstore")),
 ];
 
 #[test]

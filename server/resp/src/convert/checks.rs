@@ -1,10 +1,11 @@
 //! The reasons to refuse a conversion. Each is a message for the operator, with its remedy.
 
 use super::Conversion;
-use crate::{Fault, Shards, errors};
+use crate::{Fault, Shards, databases, errors};
 use wire::auth::{Policy, Verb};
 use wire::cache::Row;
 use wire::cache::redis::{self, DATABASES, KeyLayout, Usage};
+use wire::cache::steps::results::Description;
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::text::Readable;
 
@@ -15,6 +16,9 @@ impl<S: Shards> Conversion<'_, S> {
         let mut growth = [0; DATABASES as usize];
         let mut has_keys = false;
         self.list(async |rows| {
+            if self.has_collections && objection.is_none() {
+                objection = self.first_collection(&rows).await?;
+            }
             for (database, row) in rows {
                 has_keys = true;
                 objection = objection.take().or_else(|| unmovable(database, &row, self.wanted));
@@ -40,6 +44,26 @@ impl<S: Shards> Conversion<'_, S> {
             growth: growth[usize::from(number)],
         }));
         Ok(objection.or_else(|| lack_of_room(&databases, self.wanted)))
+    }
+
+    /// Objects to the first of a shard's keys that has a collection, because only strings are
+    /// moved.
+    async fn first_collection(&self, rows: &[(u8, Row<'_>)]) -> Result<Option<String>, Fault> {
+        let names = Vec::from_iter(rows.iter().map(|(_, row)| row.key));
+        let mut objection = None;
+        databases::describe_each(self.shards, self.epoch, &names, |at, description| {
+            if let Some(Description { type_name, .. }) = description
+                && type_name != Description::STRING
+                && objection.is_none()
+            {
+                let name = errors::quote(names[at]).as_bytes().readable().to_string();
+                objection = Some(format!(
+                    "the key \"{name}\" is a {type_name}, and a conversion moves only strings. Delete all lists, hashes, sets, sorted sets and streams first"
+                ));
+            }
+        })
+        .await?;
+        Ok(objection)
     }
 }
 

@@ -49,6 +49,8 @@ pub struct Conversion<'a, S> {
     pub epoch: Epoch,
     /// The layout that the operator wants.
     pub wanted: KeyLayout,
+    /// True if the cluster's feature level has collections.
+    pub has_collections: bool,
     /// The access policy.
     pub policy: &'a Policy,
     /// The memory of a cache entry, given the total length of its key and value.

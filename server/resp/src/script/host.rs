@@ -1,15 +1,21 @@
 //! The execution of the commands that a script calls.
 
-use super::overlay::{Overlay, Refusal};
-use crate::{Command, Context, Flag, Plan, Reply, Shape, Spec, errors, key};
+use super::overlay::{Overlay, Refusal, Savepoint};
+use crate::{
+    Blocking, Command, Context, Flag, Form, Keyspace, Pattern, Plan, Reply, Shape, Spec, errors,
+    key,
+};
 use bytes::Bytes;
-use keyspace::{Budget, Halt};
+use keyspace::{Budget, Entries, Halt};
 use wire::auth::{Denial, Need, Rights, Scope, rules};
 use wire::bytes::Reader;
 use wire::cache::redis::KeyLayout;
 use wire::cache::steps::{Action, Key, Script, Step};
 use wire::limits::VALUE_BYTES_MAX;
 use wire::name::tag;
+
+const KEYS_NEEDS_SINGLE: &str =
+    "ERR KEYS in a script needs the single layout: tercet cluster resp-layout single";
 
 /// Runs the commands of one script on its job's overlay.
 pub struct ScriptHost<'a, 'f> {
@@ -22,7 +28,9 @@ pub struct ScriptHost<'a, 'f> {
     database: u8,
     /// The sorted hash tags of the declared keys, in the spread layout.
     tags: Vec<&'a [u8]>,
-    savepoint: usize,
+    /// The key that selects the script's shard.
+    home: &'a [u8],
+    savepoint: Savepoint,
     results: Vec<u8>,
     /// True if the script may not write, because of the command (such as `EVAL_RO`) or the shebang
     /// flag `no-writes`.
@@ -40,6 +48,7 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
         rights: &'a Rights,
         context: Context,
         script: &Script<'_>,
+        home: &'a [u8],
         declared: &'a [Step<'a>],
     ) -> Self {
         let mut tags = Vec::new();
@@ -56,6 +65,7 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
             context,
             database: context.database,
             tags,
+            home,
             results: Vec::new(),
             is_read_only: script.is_read_only,
             denial: None,
@@ -79,9 +89,10 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
         let forbidden = || Reply::error("ERR This Redis command is not allowed from script");
         let name = words.first().copied().unwrap_or_default();
         let Some(spec) = Spec::find(name) else {
+            let note = errors::left_out(name);
             let name = errors::quote(name);
-            let text = format!("ERR Unknown Redis command called from script: '{name}'");
-            return Err(Reply::error(text));
+            let text = format!("ERR Unknown Redis command called from script: '{name}' {note}");
+            return Err(Reply::error(text.trim_end().to_owned()));
         };
 
         if !spec.takes(words.len()) {
@@ -93,7 +104,7 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
         if spec.has(Flag::NoScript) {
             return Err(forbidden());
         }
-        if self.is_read_only && spec.has(Flag::Write) {
+        if self.is_read_only && (spec.has(Flag::Write) || spec.name == "publish") {
             return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
         }
 
@@ -104,22 +115,61 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
                 self.database = database;
                 Ok(Reply::OK)
             }
-            Command::Data(shape) => self.run_plan(shape),
+            Command::Data(shape) | Command::Blocking(Blocking { shape, .. }) => {
+                self.run_plan(shape)
+            }
+            Command::Publish => self.run_plan(Shape::of_one(Form::Constant(0))),
+            Command::Keyspace(Keyspace::Keys(_)) if self.context.layout == KeyLayout::Spread => {
+                Err(Reply::error(KEYS_NEEDS_SINGLE))
+            }
+            Command::Keyspace(Keyspace::Keys(pattern)) => {
+                self.keys(&pattern).map_err(|refusal| self.refuse(refusal))
+            }
             _ => Err(forbidden()),
         }
     }
 
+    /// Runs `KEYS`, which returns only the keys that the caller may read.
+    fn keys(&mut self, pattern: &Pattern) -> Result<Reply, Refusal> {
+        let prefix = self.context.layout.prefix(self.database);
+        let names = self.overlay.list(&key::narrowed(prefix, pattern))?;
+
+        let mut found = Vec::new();
+        for name in names.iter().filter(|it| self.rights.allows(rules::CACHE_READ, it)) {
+            // A long key is whole only in its entry.
+            let key = if key::may_be_abbreviated(name) {
+                let at = self.overlay.find(name, false)?;
+                self.overlay.get(at).map(|entry| key::of_entry(prefix, name, entry.value))
+            } else {
+                Some(&name[prefix.len()..])
+            };
+            found.extend(key.filter(|it| pattern.matches(it)).map(|it| Reply::bulk(it.to_vec())));
+        }
+        Ok(Reply::Array(found))
+    }
+
+    /// Notes why the script cannot go on. Returns an error that its caller never sees.
+    fn refuse(&mut self, refusal: Refusal) -> Reply {
+        self.refusal = Some(refusal);
+        errors::OVERDUE
+    }
+
     fn run_plan(&mut self, shape: Shape) -> Result<Reply, Reply> {
-        let steps = Vec::from_iter(self.plan.steps());
-        for step in &steps {
-            self.check_place(step.key)?;
+        let mut steps = Vec::from_iter(self.plan.steps());
+        for step in &mut steps {
+            let is_message = matches!(step.action, Action::Publish { .. });
+            if is_message {
+                step.key = Key::named(self.home);
+            } else {
+                self.check_place(step.key)?;
+            }
             if let Action::Rename(to, _) = step.action {
                 self.check_place(to)?;
             }
 
             // The effects may check each key, so a script must be allowed to read it.
-            let to_read =
-                step.names().map(|it| Need { verbs: rules::CACHE_READ, scope: Scope::Name(it) });
+            let keys = step.names().filter(|_| !is_message);
+            let to_read = keys.map(|it| Need { verbs: rules::CACHE_READ, scope: Scope::Name(it) });
             if let Some(need) =
                 to_read.chain(step.requirements()).find(|it| !self.rights.meets(*it))
             {
@@ -131,13 +181,15 @@ impl<'a, 'f> ScriptHost<'a, 'f> {
         }
 
         self.results.clear();
-        let budget = &mut Budget { results_bytes: super::GROUP_BYTES_MAX, ..Budget::UNLIMITED };
+        let budget = &mut Budget {
+            results_bytes: super::GROUP_BYTES_MAX,
+            effort: super::COMMAND_EFFORT_MAX,
+            ..Budget::UNLIMITED
+        };
         match self.overlay.run(&steps, budget, &mut self.results) {
             Ok(()) => Ok(shape.reply(&mut Reader::new(&self.results))),
-            Err(Halt::Unavailable(refusal)) => {
-                self.refusal = Some(refusal);
-                Err(errors::OVERDUE)
-            }
+            Err(Halt::Unavailable(refusal)) => Err(self.refuse(refusal)),
+            Err(_) if steps[0].action.needs_shard() => Err(errors::COLLECTIONS_TOO_LARGE),
             Err(_) => Err(errors::REPLY_TOO_LARGE),
         }
     }

@@ -8,7 +8,8 @@
 //! 1. An `Answer` with the group's results.
 //! 2. An `Expect` for each key that it read, unless an earlier group of the request has covered it.
 //! 3. Its `Watch` steps for absent keys, whose history only the shard knows.
-//! 4. A `Store` or `Remove` for each key that it changed.
+//! 4. Its steps that changed a collection or published a message.
+//! 5. A `Store` or `Remove` for each other change of a key.
 
 mod host;
 mod overlay;
@@ -38,6 +39,8 @@ const JOB_TIME: Duration = Duration::from_millis(50);
 const JOB_BYTES: usize = 8 << 20;
 /// The time after which a group fails, if it has another script or has copied very much.
 const GROUP_TIME_MAX: Duration = Duration::from_secs(1);
+/// The effort that one of a job's commands may take. Its shard allows less to repeat a write.
+const COMMAND_EFFORT_MAX: usize = 40_000_000;
 
 /// Returns the state of a key that a job lacks, or `None` if the job is cancelled.
 pub type Fetch<'a> = dyn FnMut(&[u8]) -> Option<Copy> + 'a;
@@ -117,6 +120,7 @@ pub fn run(
     let mut overlay = Overlay::new(now, mark, keys, fetch);
     if purpose == Purpose::Entry {
         overlay.group_bytes_max = ENTRY_GROUP_BYTES_MAX;
+        overlay.is_at_leader = true;
     }
 
     let plan = Plan::default();
@@ -227,8 +231,8 @@ impl Runner<'_, '_> {
             let (plain, call) = part.split_at(part.iter().take_while(is_plain).count());
             self.run_plain(plain, began, results_bytes, results)?;
 
-            if let [declared @ .., Step { action: Action::Script(script), .. }] = call {
-                self.run_script(script, declared, results)?;
+            if let [declared @ .., Step { action: Action::Script(script), key, .. }] = call {
+                self.run_script(script, key.name, declared, results)?;
             }
             if results.len() > results_bytes {
                 return Err(self.stop_for(Halt::Exceeded));
@@ -249,10 +253,12 @@ impl Runner<'_, '_> {
         let work_bytes = self.overlay.group_bytes_max;
         let mut copied_bytes = 0;
         for command in steps.chunk_by(|_, next| next.is_conditional) {
-            let mut budget = Budget { results_bytes, work_bytes };
+            let mut budget = Budget { results_bytes, work_bytes, effort: COMMAND_EFFORT_MAX };
             self.overlay.run(command, &mut budget, results).map_err(|halt| self.stop_for(halt))?;
 
-            copied_bytes += work_bytes - budget.work_bytes;
+            // A unit of effort takes as long as copying about 16 bytes.
+            copied_bytes +=
+                work_bytes - budget.work_bytes + 16 * (COMMAND_EFFORT_MAX - budget.effort);
             let has_copied_much = copied_bytes > GROUP_BYTES_MAX;
             if has_copied_much && self.interpreter.elapsed() >= began + GROUP_TIME_MAX {
                 return Err(Stop::Failed(errors::TRANSACTION_TOO_SLOW));
@@ -264,6 +270,7 @@ impl Runner<'_, '_> {
     fn run_script(
         &mut self,
         script: &Script<'_>,
+        home: &[u8],
         declared: &[Step<'_>],
         results: &mut Vec<u8>,
     ) -> Result<(), Stop> {
@@ -278,7 +285,7 @@ impl Runner<'_, '_> {
         };
 
         let Runner { overlay, plan, rights, .. } = self;
-        let mut host = ScriptHost::new(overlay, plan, rights, context, script, declared);
+        let mut host = ScriptHost::new(overlay, plan, rights, context, script, home, declared);
         let ran = self.interpreter.run(&call, &mut host);
         if matches!(ran, Some(Err(_))) {
             host.restart();
@@ -312,6 +319,7 @@ impl Runner<'_, '_> {
                 Stop::Failed(errors::REPLY_TOO_LARGE)
             }
             Halt::Unavailable(Refusal::WroteTooMuch) => Stop::Failed(errors::STAGED_TOO_LARGE),
+            Halt::Unavailable(Refusal::NeedsShard) => Stop::Failed(errors::NEEDS_STEPS),
             Halt::Unavailable(Refusal::Cancelled) => Stop::Cancelled,
             // Only a raw client can send such steps with a script.
             Halt::Unsure | Halt::Stale | Halt::Unsupported => Stop::Failed(errors::SYNTAX),

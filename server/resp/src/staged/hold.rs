@@ -21,12 +21,12 @@ use wire::{Call, Code};
 const RENEW_EVERY: Duration = Duration::from_millis(HOLD_IDLE_MS as u64 / 4);
 
 /// A hold, and the client that has it.
-struct Hold<'a, S> {
+pub(super) struct Hold<'a, S> {
     shards: &'a S,
     epoch: Epoch,
     /// One of the keys that it covers.
     name: &'a [u8],
-    id: u64,
+    pub id: u64,
 }
 
 impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
@@ -58,7 +58,11 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
 }
 
 impl<'a, S: Shards> Hold<'a, S> {
-    async fn begin(shards: &'a S, epoch: Epoch, name: &'a [u8]) -> Result<Hold<'a, S>, Setback> {
+    pub async fn begin(
+        shards: &'a S,
+        epoch: Epoch,
+        name: &'a [u8],
+    ) -> Result<Hold<'a, S>, Setback> {
         let hold = Hold { shards, epoch, name, id: 0 };
         let begun = hold.step(HoldStep::Begin, &[]).await;
         match begun.and_then(|(_, rows)| outcomes(&rows)).map_err(unapplied)?[..] {
@@ -68,7 +72,7 @@ impl<'a, S: Shards> Hold<'a, S> {
     }
 
     /// Renews the hold while `work` runs. Commits if that has staged a write, and otherwise aborts.
-    async fn commit_after<T>(
+    pub async fn commit_after<T>(
         &self,
         work: impl Future<Output = Result<(T, bool), Setback>>,
     ) -> Result<T, Setback> {

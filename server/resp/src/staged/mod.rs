@@ -6,18 +6,21 @@
 //! a check of each key. If they exceed that, or keep meeting conflicts, the group runs again under
 //! a [hold], which keeps other clients away while its writes are staged.
 //!
+//! Collections cannot be fetched. A group that turns out to use one goes back to its [shard].
+//!
 //! # Invariants
 //!
 //! - Only a failure of the commit leaves the outcome unknown, and only that is a `TIMEOUT`.
 
 mod hold;
 mod lists;
+mod shard;
 
 use crate::plan::decoded;
 use crate::shards::fetch_each;
 use crate::{Fault, GROUP_BYTES_MAX, Reply, Shards, errors};
+use keyspace::MILLISECOND;
 use keyspace::job::{self, Effects, Job, Request};
-use keyspace::{MILLISECOND, Stored};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use wire::auth::{PrincipalId, Rights};
@@ -103,6 +106,8 @@ enum Setback {
     TooMany(usize),
     /// The first group's effects exceed one list.
     TooLarge,
+    /// A group uses a collection or a channel.
+    NeedsShard,
     /// The attempt's only group gets this error.
     Refused(Reply),
     /// A request has failed.
@@ -141,15 +146,22 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
     async fn run_in_shard(&self, encoded: &[u8]) -> Result<Vec<u8>, Reply> {
         let steps = Vec::from_iter(decoded(encoded));
         let all = Vec::from_iter(steps.chunk_by(|_, next| next.joins));
-        if let Some(rows) = self.apply_plain_writes(&all).await? {
-            return Ok(rows);
+        match self.apply_plain_writes(&all).await {
+            Ok(Some(rows)) => return Ok(rows),
+            Err(error) if error != errors::WRONG_TYPE => return Err(error),
+            _ => {}
         }
 
         let mut groups = &all[..count_for_one_list(&all)];
+        let mut needs_shard = all[0].iter().any(|step| step.action.needs_shard());
         let mut conflicts = 0;
         let mut holds = encoded.len() > APPLY_BYTES_MAX && self.can_hold(groups);
         loop {
             let attempt = match holds {
+                _ if needs_shard && self.support < Support::Steps => {
+                    Err(Setback::Refused(errors::NEEDS_STEPS))
+                }
+                _ if needs_shard => self.run_at_shard(groups[0]).await,
                 true => self.run_under_hold(groups).await,
                 false => self.run_with_checks(groups).await,
             };
@@ -167,10 +179,17 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
                     continue;
                 }
                 Err(Setback::Conflict) => return Err(errors::CONTENDED),
-                Err(Setback::TooLarge | Setback::Refused(_)) if groups.len() > 1 => {
+                Err(Setback::TooLarge | Setback::NeedsShard | Setback::Refused(_))
+                    if groups.len() > 1 =>
+                {
                     groups = &groups[..1];
                     continue;
                 }
+                Err(Setback::NeedsShard) if !needs_shard => {
+                    needs_shard = true;
+                    continue;
+                }
+                Err(Setback::NeedsShard) => errors::WRONG_TYPE,
                 Err(Setback::TooLarge) if !holds && self.can_hold(groups) => {
                     holds = true;
                     continue;
@@ -224,6 +243,13 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
             Ok(found)
         };
         let effects = self.runner.run(job, fetch).await.map_err(Setback::of_read)?.steps;
+
+        let refusal = errors::NEEDS_STEPS;
+        let needing_shard =
+            Action::Answer(Status::Failed, refusal.error_text().unwrap_or_default());
+        if decoded(&effects).any(|step| step.action == needing_shard) {
+            return Err(Setback::NeedsShard);
+        }
         Ok(Ran { effects, deadlines, reads: reads.get() })
     }
 
@@ -284,7 +310,8 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
                 NO_EXPIRY => NEVER,
                 left_ms => NOW.saturating_add(left_ms.saturating_mul(MILLISECOND)),
             };
-            let copy = Stored { version: entry.version, deadline, value: entry.value.to_vec() };
+            let value = entry.value.to_vec();
+            let copy = job::Entry { version: entry.version, deadline, value, collection: None };
             each(at, entry.exists().then_some(copy));
 
             let bytes = reads.get().bytes;
@@ -353,6 +380,8 @@ impl Setback {
     fn of_read(error: Reply) -> Setback {
         if errors::is_timeout(&error) {
             Setback::Failed(errors::OVERDUE)
+        } else if error == errors::WRONG_TYPE {
+            Setback::NeedsShard
         } else if error == errors::REPLY_TOO_LARGE || errors::is_memory_shortage(&error) {
             Setback::Refused(error)
         } else {

@@ -7,11 +7,12 @@ use crate::console::overview::{Counted, Overview};
 use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
 use crate::console::show;
-use client::MesiState;
 use client::cache::{List, Listed};
 use client::namespaces::{EvictionPolicy, Namespace};
+use client::{Cache, Error, MesiState};
 use futures_lite::future::zip;
 use std::collections::BTreeMap;
+use wire::Code;
 use wire::message::CacheState;
 
 const MAP: &str = "Keys by near cache";
@@ -77,6 +78,7 @@ pub struct Value {
 struct ReadValue {
     version: u64,
     text: String,
+    is_collection: bool,
 }
 
 impl Value {
@@ -93,14 +95,11 @@ impl Value {
         if !exists(state) {
             self.last_read = None;
         } else if is_outdated {
-            let entry = match cx.query(async |client| client.cache().get(key).await).await {
-                Ok(entry) => entry,
+            let read = cx.query(async |client| read_value(&client.cache(), key, state).await);
+            self.last_read = match read.await {
+                Ok(value) => value,
                 Err(why) => return Card::failed("Value", why),
             };
-            self.last_read = entry.map(|entry| ReadValue {
-                version: entry.version,
-                text: show::value_up_to(&entry.value, KEY_VALUE_BYTES_MAX),
-            });
         }
 
         let content = match &self.last_read {
@@ -108,7 +107,29 @@ impl Value {
             Some(read) if read.text.is_empty() => Content::Empty("The value is empty."),
             Some(read) => Content::Text(read.text.clone()),
         };
-        Card::new("Value", content).cli_command(format!("cache get {}", show::argument(key)))
+        let is_collection = self.last_read.as_ref().is_some_and(|read| read.is_collection);
+        let verb = if is_collection { "why" } else { "get" };
+        Card::new("Value", content).cli_command(format!("cache {verb} {}", show::argument(key)))
+    }
+}
+
+/// Reads a key's value, or the description of its collection.
+async fn read_value(
+    cache: &Cache,
+    key: &[u8],
+    state: &CacheState,
+) -> Result<Option<ReadValue>, Error> {
+    match cache.get(key).await {
+        Err(error) if error.code() == Some(Code::WrongType) => {
+            let collection = cache.collection(key).await?;
+            let text = collection.map(|it| format!("The key has {it}."));
+            Ok(text.map(|text| ReadValue { version: state.version, text, is_collection: true }))
+        }
+        entry => Ok(entry?.map(|entry| ReadValue {
+            version: entry.version,
+            text: show::value_up_to(&entry.value, KEY_VALUE_BYTES_MAX),
+            is_collection: false,
+        })),
     }
 }
 

@@ -30,6 +30,8 @@ pub enum Message {
     /// The result of an errand of the client with this id.
     Done(u64, Box<Done>),
     Order(u64, Order),
+    /// The reply for a client's blocked command.
+    Unblock(u64, Reply),
     Emulated(Ticket, Result<Vec<u8>, Reply>),
     Dialed(Box<Dial>, io::Result<Socket>),
     /// A round of scripts needs a key.

@@ -110,7 +110,7 @@ impl Host {
         if std::mem::replace(&mut self.conditions, conditions) != conditions {
             self.front.set_setup(self.port.front_setup());
             for id in self.front.ids() {
-                self.front.connection(id).expect("it was just listed").forget_login();
+                self.front.wake(id).expect("it was just listed").forget_login();
             }
         }
     }
@@ -123,6 +123,12 @@ impl Host {
                 Message::Arrived(arrival) => self.adopt(io, *arrival),
                 Message::Done(client, done) => self.on_done(io.now, client, *done),
                 Message::Order(client, order) => self.on_order(io, client, order),
+                Message::Unblock(client, reply) => {
+                    if let Some(it) = self.clients.get(&client).and_then(|id| self.front.wake(*id))
+                    {
+                        it.unblock(reply);
+                    }
+                }
                 Message::Emulated(ticket, rows) => self.front.on_emulated(now, ticket, rows),
                 Message::Dialed(dial, socket) => self.on_dialed(io, &dial, socket),
                 Message::Asks(round, key) => self.rounds.on_asked(io, round, &key),
@@ -183,12 +189,12 @@ impl Host {
         for id in self.front.ids() {
             let connection = self.front.connection(id).expect("it was just listed");
             match expiry(&connection.guest, now) {
-                expiry if expiry <= now => connection.forget_login(),
+                expiry if expiry <= now => self.front.wake(id).expect("it exists").forget_login(),
                 expiry => self.check_at = self.check_at.min(expiry),
             }
 
             // An open `MULTI` has no timeout, and could keep room that the data has grown into.
-            let guest = &connection.guest;
+            let guest = &self.front.connection(id).expect("it exists").guest;
             if guest.unsent > 0 && now.since(guest.sent_at) >= STALL_MAX {
                 io.close(self.remove(id));
             } else if guest.share.is_charged() && guest.unsent == 0 && guest.share.is_recalled() {

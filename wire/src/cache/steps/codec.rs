@@ -1,13 +1,14 @@
 //! The encoding of steps.
 
+use super::collections::Call;
 use super::results::Status;
-use super::{Action, HEADER_KEY_BYTES_MIN, Key, NEVER, Script, Seen, Step};
+use super::{Action, HEADER_KEY_BYTES_MIN, Key, NEVER, Script, Seen, Staged, Step};
 use crate::bytes::{Put, Reader};
 use crate::cache::ops::{Ttl, TtlWhen, When};
 use crate::cache::put_key;
 use crate::cache::redis::{DATABASES, KeyLayout};
 use crate::error::WireError;
-use crate::limits::APPLY_TTL_MS_MAX;
+use crate::limits::{APPLY_TTL_MS_MAX, NAME_BYTES_MAX};
 use crate::name;
 use alloc::vec::Vec;
 
@@ -40,6 +41,12 @@ mod kind {
     pub const REMOVE: u8 = 25;
     pub const ANSWER: u8 = 26;
     pub const FLUSH: u8 = 27;
+    pub const DESCRIBE: u8 = 28;
+    pub const COLLECTION: u8 = 29;
+    pub const PUBLISH: u8 = 30;
+    pub const STAGED_ADD: u8 = 31;
+    pub const STAGED_RUN: u8 = 32;
+    pub const STAGED_PAGE: u8 = 33;
 }
 
 /// The offset of `flags` in an encoded step, and its bits.
@@ -152,6 +159,12 @@ fn kind_of(action: &Action<'_>) -> u8 {
         Action::Remove => kind::REMOVE,
         Action::Flush => kind::FLUSH,
         Action::Answer(..) => kind::ANSWER,
+        Action::Describe => kind::DESCRIBE,
+        Action::Collection(_) => kind::COLLECTION,
+        Action::Publish { .. } => kind::PUBLISH,
+        Action::Staged(Staged::Add(_)) => kind::STAGED_ADD,
+        Action::Staged(Staged::Run(_)) => kind::STAGED_RUN,
+        Action::Staged(Staged::Page(..)) => kind::STAGED_PAGE,
     }
 }
 
@@ -159,7 +172,19 @@ fn kind_of(action: &Action<'_>) -> u8 {
 fn put_fields(out: &mut Vec<u8>, action: &Action<'_>) {
     use Action::*;
     match *action {
-        Get | Length | Ttl | Mark | IsAbsent | Delete | Persist | Flush | Declare | Remove => {}
+        Get | Length | Ttl | Mark | Describe | IsAbsent | Delete | Persist | Flush | Declare
+        | Remove => {}
+        Collection(call) => call.write(out),
+        Publish { channel, message } => {
+            put_key(out, channel);
+            put_value(out, message);
+        }
+        Staged(self::Staged::Add(hold) | self::Staged::Run(hold)) => out.put_u64(hold),
+        Staged(self::Staged::Page(hold, index, token)) => {
+            out.put_u64(hold);
+            out.put_u32(index);
+            put_value(out, token);
+        }
         Equals(value) | Differs(value) | AddFloat(value) | Append(value) => put_value(out, value),
         Add(by) => out.put_u64(by.cast_unsigned()),
         Expect(Seen::Absent) => out.put_u64(0),
@@ -241,7 +266,7 @@ fn read_step<'a>(from: &mut Reader<'a>) -> Result<Step<'a>, WireError> {
 
 /// Reads a key's header, which may be empty. A step reveals whether an entry begins with its
 /// header, so one of any form would let a writer guess a value byte by byte.
-fn read_header<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
+pub(super) fn read_header<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
     let header = read_key(from)?;
     if header.is_empty() {
         return Ok(header);
@@ -302,6 +327,25 @@ fn read_action<'a>(kind: u8, from: &mut Reader<'a>) -> Result<Action<'a>, WireEr
         kind::REMOVE => Action::Remove,
         kind::FLUSH => Action::Flush,
         kind::ANSWER => Action::Answer(Status::read(from)?, read_value(from)?),
+        kind::COLLECTION => Action::Collection(Call::read(from)?),
+        rare => read_rare_action(rare, from)?,
+    })
+}
+
+#[inline(never)]
+fn read_rare_action<'a>(kind: u8, from: &mut Reader<'a>) -> Result<Action<'a>, WireError> {
+    Ok(match kind {
+        kind::DESCRIBE => Action::Describe,
+        kind::PUBLISH => {
+            let channel = Some(read_key(from)?).filter(|it| it.len() <= NAME_BYTES_MAX);
+            let channel = channel.ok_or(WireError::Malformed)?;
+            Action::Publish { channel, message: read_value(from)? }
+        }
+        kind::STAGED_ADD => Action::Staged(Staged::Add(from.u64()?)),
+        kind::STAGED_RUN => Action::Staged(Staged::Run(from.u64()?)),
+        kind::STAGED_PAGE => {
+            Action::Staged(Staged::Page(from.u64()?, from.u32()?, read_value(from)?))
+        }
         _ => return Err(WireError::Malformed),
     })
 }
@@ -321,7 +365,7 @@ fn read_script<'a>(from: &mut Reader<'a>) -> Result<Script<'a>, WireError> {
 }
 
 #[inline]
-fn read_name<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
+pub(super) fn read_name<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
     Some(read_key(from)?).filter(|it| name::is_valid(it)).ok_or(WireError::Malformed)
 }
 
@@ -361,11 +405,12 @@ fn read_ttl(from: &mut Reader<'_>) -> Result<Ttl, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::steps::collections::{Kind, Op};
 
     /// The header of a key with 257 bytes.
     const LONG: Key<'static> = Key { name: b"redis0/long", header: &[1; 259] };
 
-    fn actions() -> [Action<'static>; 28] {
+    fn actions() -> [Action<'static>; 34] {
         use Action::*;
         let script = super::Script {
             digest: &[b'a'; 40],
@@ -404,6 +449,17 @@ mod tests {
             Remove,
             Flush,
             Answer(Status::Failed, b"ERR"),
+            Describe,
+            Collection(Call {
+                op: Op::MoveEnd,
+                kind: Kind::List,
+                others: b"\x01\0k\0\0",
+                operands: &[0, 1],
+            }),
+            Publish { channel: b"news", message: b"hello" },
+            Staged(super::Staged::Add(6)),
+            Staged(super::Staged::Run(6)),
+            Staged(super::Staged::Page(6, 1, b"token")),
         ]
     }
 

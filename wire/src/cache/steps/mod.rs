@@ -12,12 +12,15 @@
 //! that ran ([`results`]), and the others have had no effect.
 
 mod codec;
+pub mod collections;
 pub mod results;
 
 use super::ops::{Ttl, TtlWhen, When};
 use super::redis::KeyLayout;
+use crate::bytes::Reader;
 use crate::limits::VALUE_BYTES_MAX;
 use alloc::vec::Vec;
+use collections::{Access, Call, Op};
 use results::Status;
 
 pub use codec::{begin_group, each, first_name, put_value, values};
@@ -66,6 +69,8 @@ pub enum Action<'a> {
     Ttl,
     /// Returns the last version that the shard has issued, for [`Action::Watch`].
     Mark,
+    /// Returns nil, or an array that [`results::Description`] decodes.
+    Describe,
 
     /// Tests whether the key has this value. Returns 1, 0, or nil if it is absent.
     Equals(&'a [u8]),
@@ -95,6 +100,21 @@ pub enum Action<'a> {
     /// if it did, and otherwise 0.
     Rename(Key<'a>, When),
 
+    /// Runs an operation on [collections].
+    Collection(Call<'a>),
+    /// Sends a message to a channel once the group has taken effect, and returns 0. The step's key
+    /// only selects the shard.
+    Publish {
+        /// The channel, which has at most [`NAME_BYTES_MAX`](crate::limits::NAME_BYTES_MAX) bytes.
+        channel: &'a [u8],
+        /// The message.
+        message: &'a [u8],
+    },
+
+    /// Uses a hold to run a group that exceeds one request or reply. It must be the first step of
+    /// its request, and its key is one that the hold covers.
+    Staged(Staged<'a>),
+
     /// Deletes all keys of a Redis database in the single layout. The step's key is the database's
     /// prefix, and it must be the only step of its request. No result.
     Flush,
@@ -120,9 +140,31 @@ pub enum Action<'a> {
     Store(Option<&'a [u8]>, u64),
     /// Deletes the entry. No result.
     Remove,
-    /// Gives the group this status and these encoded results. If the group fails, the request stops
-    /// after it.
+    /// Gives the group this status and these encoded results. Its later steps have no results. If
+    /// the group fails, the request stops after it.
     Answer(Status, &'a [u8]),
+}
+
+/// A part of running a large group under a hold, whose id is the first field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Staged<'a> {
+    /// Adds the rest of the request's steps to the group, without running them. No result.
+    Add(u64),
+    /// Runs the group, and frees the hold's keys. The hold keeps the group's row, in pages. The two
+    /// results are their number and the token for reading them.
+    Run(u64),
+    /// Returns the page with this index, given the token. It is a read.
+    Page(u64, u32, &'a [u8]),
+}
+
+/// The cache keys of a step.
+#[derive(Clone)]
+struct Names<'a> {
+    next: Option<&'a [u8]>,
+    /// The target of a rename.
+    target: Option<&'a [u8]>,
+    /// The other keys of an operation on collections.
+    others: Reader<'a>,
 }
 
 /// A call of a script.
@@ -173,37 +215,70 @@ impl<'a> Step<'a> {
         Step { joins: true, is_conditional: false, key, action }
     }
 
-    /// The cache keys that the step uses. Only a rename has two.
+    /// The cache keys that the step uses, its own first.
     #[inline]
-    pub fn names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let second = match self.action {
-            Action::Rename(to, _) => Some(to.name),
-            _ => None,
+    pub fn names(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
+        let (target, others) = match self.action {
+            Action::Rename(to, _) => (Some(to.name), &[][..]),
+            Action::Collection(call) => (None, call.others),
+            _ => (None, &[][..]),
         };
-        core::iter::once(self.key.name).chain(second)
+        Names { next: Some(self.key.name), target, others: Reader::new(others) }
     }
 
-    /// True if the step replaces its entry, whatever that is.
+    /// True if the step does not depend on its entry, which it may replace.
     #[inline]
     pub fn is_blind(&self) -> bool {
         match self.action {
             Action::Put(value, Ttl::None | Ttl::Ms(_), When::Always) => {
                 self.key.header.len() + value.len() <= VALUE_BYTES_MAX
             }
+            Action::Publish { .. } => true,
             _ => false,
         }
     }
 }
 
+impl<'a> Iterator for Names<'a> {
+    type Item = &'a [u8];
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        match core::mem::replace(&mut self.next, self.target.take()) {
+            None if !self.others.is_empty() => next_other_name(&mut self.others),
+            next => next,
+        }
+    }
+}
+
+#[inline(never)]
+fn next_other_name<'a>(others: &mut Reader<'a>) -> Option<&'a [u8]> {
+    collections::read_key(others).ok().map(|key| key.name)
+}
+
 impl Action<'_> {
-    /// True if the action itself can change an entry.
+    /// True if the action itself has an effect.
     #[inline]
     pub fn writes(&self) -> bool {
         use Action::*;
         match self {
-            Put(..) | Delete | Add(_) | AddFloat(_) | Append(_) | Overwrite(..) | Expire(..)
-            | Persist | Rename(..) | Flush | Store(..) | Remove => true,
+            Put(..)
+            | Delete
+            | Add(_)
+            | AddFloat(_)
+            | Append(_)
+            | Overwrite(..)
+            | Expire(..)
+            | Persist
+            | Rename(..)
+            | Flush
+            | Store(..)
+            | Remove
+            | Publish { .. } => true,
+            Collection(call) => call.op.access() != Access::Read,
+            Staged(part) => !matches!(part, self::Staged::Page(..)),
             Get
+            | Describe
             | Range(..)
             | Length
             | Ttl
@@ -222,9 +297,23 @@ impl Action<'_> {
     /// True if the action can make an entry larger, or create one.
     #[inline]
     pub fn grows(&self) -> bool {
-        use Action::{Delete, Expire, Flush, Persist, Remove, Store};
-        self.writes()
-            && !matches!(self, Delete | Expire(..) | Persist | Flush | Remove | Store(None, _))
+        use Action::{Collection, Delete, Expire, Flush, Persist, Publish, Remove, Store};
+        match self {
+            Delete | Expire(..) | Persist | Flush | Remove | Store(None, _) | Publish { .. } => {
+                false
+            }
+            Collection(call) => {
+                matches!(call.op.access(), Access::Add | Access::Exchange | Access::Derive)
+            }
+            _ => self.writes(),
+        }
+    }
+
+    /// True if only a shard can run the action, because entries that are fetched from it cannot
+    /// stand in for its state.
+    #[inline]
+    pub fn needs_shard(&self) -> bool {
+        matches!(self, Action::Collection(_) | Action::Publish { .. })
     }
 
     /// True if the action has a result.
@@ -233,7 +322,14 @@ impl Action<'_> {
         use Action::{Answer, Declare, Expect, Flush, Remove, Store, Watch};
         !matches!(
             self,
-            Flush | Watch { .. } | Declare | Expect(_) | Store(..) | Remove | Answer(..)
+            Flush
+                | Watch { .. }
+                | Declare
+                | Expect(_)
+                | Store(..)
+                | Remove
+                | Answer(..)
+                | Action::Staged(Staged::Add(_))
         )
     }
 }
@@ -242,6 +338,12 @@ impl Action<'_> {
 pub fn flushed_prefix(encoded: &[u8]) -> Option<&[u8]> {
     let first = each(encoded).next()?.ok()?;
     (first.action == Action::Flush).then_some(first.key.name)
+}
+
+/// The encoding of an example step that tests whether a list has an element.
+pub(crate) fn example_of_wait() -> Vec<u8> {
+    let kind = collections::Kind::List;
+    example(Action::Collection(Call { op: Op::IsReady, kind, others: &[], operands: &[] }))
 }
 
 /// The encoding of an example step.

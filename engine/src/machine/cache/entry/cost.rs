@@ -8,6 +8,7 @@
 //! | a key and a value that do not fit the block | their length, rounded up as the allocator does |
 //! | its places in the table and in the order of eviction | 48 |
 //! | the timer of a TTL | 48 |
+//! | a collection | its [cost](keyspace::Collection::cost) |
 //!
 //! A block is the fixed-size piece of memory in which an entry is stored. An overwrite keeps the
 //! block, so its size cannot be derived from the current value, and is replicated as the entry's
@@ -33,8 +34,11 @@ const INDEX_BYTES: u64 = 48;
 /// B-tree, whose nodes stay half full when deadlines are inserted in increasing order.
 pub(in crate::machine::cache) const TIMER_BYTES: u64 = 48;
 
+/// The bit of a [`Charge`] that marks an entry with a collection.
+const HAS_COLLECTION: u8 = 0x80;
+
 /// The block size that an entry is charged for, in multiples of 64 bytes; 0 = the entry is charged
-/// the flat overhead.
+/// the flat overhead. One more bit says whether it has a collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine::cache) struct Charge(u8);
 
@@ -53,14 +57,29 @@ impl Charge {
     }
 
     /// Returns the index of the charged block size in [`INLINE_CAPACITIES`], or `None` for a flat
-    /// charge.
+    /// charge or one with a collection.
     #[inline]
     pub(in crate::machine::cache) fn size(self) -> Option<usize> {
-        usize::from(self.0).checked_sub(1)
+        Some(usize::from(self.0).wrapping_sub(1)).filter(|it| *it < INLINE_CAPACITIES.len())
+    }
+
+    #[inline]
+    pub(in crate::machine::cache) fn has_collection(self) -> bool {
+        self.0 & HAS_COLLECTION != 0
+    }
+
+    #[inline]
+    pub(in crate::machine::cache) fn with_collection(self) -> Charge {
+        Charge(self.0 | HAS_COLLECTION)
+    }
+
+    #[inline]
+    pub(in crate::machine::cache) fn without_collection(self) -> Charge {
+        Charge(self.0 & !HAS_COLLECTION)
     }
 
     /// Returns the bytes that count against the cache budget for an entry whose key and value total
-    /// `bytes`.
+    /// `bytes`. The charge must be without a collection.
     #[inline]
     pub(in crate::machine::cache) fn cost(self, bytes: usize, has_ttl: bool) -> u64 {
         if self == Charge::FLAT {
@@ -80,7 +99,8 @@ impl Charge {
 
     /// Decodes a charge from a snapshot.
     pub(in crate::machine::cache) fn from_number(number: u8) -> Option<Charge> {
-        (usize::from(number) <= INLINE_CAPACITIES.len()).then_some(Charge(number))
+        let charge = Charge(number);
+        (charge == Charge::FLAT || charge.without_collection().size().is_some()).then_some(charge)
     }
 }
 

@@ -14,10 +14,13 @@
 
 mod compaction;
 pub(in crate::machine) mod cost;
+pub(super) mod typed;
 
 use self::compaction::{Class, Idle};
 use self::cost::Charge;
+use self::typed::Collections;
 use super::order::Rank;
+use crate::limits::SLICE_BYTES_MAX;
 use crate::machine::collections::slab::Slots;
 use crate::machine::collections::slice::{Slice, charge_freed_row};
 use crate::machine::collections::table::{Row, Table};
@@ -27,6 +30,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::{Index, IndexMut};
+use keyspace::Garbage;
 
 /// The size of a CPU cache line, in bytes. Block sizes are multiples of it.
 pub(super) const BLOCK_ALIGN: usize = 64;
@@ -94,7 +98,14 @@ impl CacheEntry {
 
     #[inline]
     pub(super) fn cost(&self) -> u64 {
-        self.charge.cost(self.length(), self.deadline != Elapsed::MAX)
+        match self.charge.size() {
+            Some(_) => self.charge.cost(self.length(), self.deadline != Elapsed::MAX),
+            None => self.unusual_cost(),
+        }
+    }
+
+    pub(super) fn cost_without_timer(&self) -> u64 {
+        self.charge.without_collection().cost(self.length(), false) + self.collection_cost()
     }
 
     /// The index of the block size in [`INLINE_CAPACITIES`].
@@ -200,6 +211,8 @@ pub(super) struct Blocks {
     unused: Vec<usize>,
     len: usize,
     idle: Idle,
+    /// The nodes of collections that are still to be freed.
+    garbage: Garbage,
 }
 
 #[derive(Default)]
@@ -208,6 +221,8 @@ struct EntryChunk {
     taken: u64,
     /// The chunk's memory; `None` while the chunk has no entries.
     blocks: Option<Box<dyn ChunkBlocks + Send>>,
+    /// The collections of its entries; `None` unless one has had any.
+    collections: Option<Box<Collections>>,
 }
 
 /// Access to a chunk's blocks, independent of the block size.
@@ -323,6 +338,7 @@ impl Blocks {
             unused: Vec::new(),
             len: 0,
             idle: Idle::new(budget),
+            garbage: Garbage::default(),
         }
     }
 
@@ -342,7 +358,7 @@ impl Blocks {
     ) -> u32 {
         // The block has the size that the entry is charged for, or else the smallest that fits.
         let length = key.len() + value.len();
-        let size_index = charge.size().unwrap_or_else(|| size_for(length));
+        let size_index = charge.without_collection().size().unwrap_or_else(|| size_for(length));
         self.on_allocated(Class::of_block(size_index));
         if length > INLINE_CAPACITIES[size_index] {
             self.on_allocated(Class::of_spilled(length));
@@ -394,7 +410,7 @@ impl Blocks {
     /// Reallocates a chunk: with only the blocks in use if `packs` is true, and otherwise with all
     /// its blocks.
     fn move_chunk(&mut self, number: usize, size: usize, packs: bool) {
-        let EntryChunk { taken, blocks } = &mut self.chunks[number];
+        let EntryChunk { taken, blocks, .. } = &mut self.chunks[number];
         let blocks = blocks.as_mut().expect("a chunk in use has blocks");
         assert!(!packs || *taken != ALL_TAKEN, "a full chunk is not packed");
         *blocks = blocks.moved(*taken, packs);
@@ -444,8 +460,12 @@ impl Blocks {
     pub(super) fn remove(&mut self, slot: u32) {
         let entry = &mut self[slot];
         let size_index = entry.block_size_index();
+        let has_collection = entry.has_collection();
         if let Some(spilled) = entry.spilled.take() {
             self.idle.on_freed(Class::of_spilled(spilled.len()));
+        }
+        if has_collection {
+            self.remove_collection(slot);
         }
         self.idle.on_freed(Class::of_block(size_index));
 
@@ -459,7 +479,7 @@ impl Blocks {
 
         // Free an empty chunk. It was open, unless compaction had packed it.
         if chunk.taken == 0 {
-            chunk.blocks = None;
+            *chunk = EntryChunk::default();
             let was_open = self.open[size_index].remove(&chunk_index);
             if !was_open {
                 let was_packed = self.packed[size_index].remove(&chunk_index);
@@ -474,7 +494,10 @@ impl Blocks {
     /// unusable afterwards. Returns true once no entry is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while let Some(chunk) = self.chunks.last() {
-            if chunk.taken == 0 {
+            if self.has_garbage() {
+                self.free_garbage(slice.bytes);
+                slice.spend(0, slice.bytes.min(SLICE_BYTES_MAX));
+            } else if chunk.taken == 0 {
                 self.chunks.pop();
             } else {
                 let slot = (self.slots() - 1) as u32 - chunk.taken.leading_zeros();

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! hold:  0 u8 | id u64 | session 16 | deadline u64 | latest deadline u64 | state u8 | entries u64 | bytes u64 | name
-//! list:  1 u8 | operations
-//! state: 0 = open, 1 = committed, 2 = a flush, from level 24 on
+//! list:  1 u8 | operations, steps or results
+//! state: 0 = open, 1 = committed; from level 24 on, 2 = a flush, 3 = has steps, 4 = has results
 //! ```
 
-use super::{Added, Head, Hold, Holds};
+use super::{Added, Content, Head, Hold, Holds};
 use crate::machine::codec::{Corrupt, Part, RowReader, begin_row, end_row, put_bytes};
 use crate::machine::collections::slice::{Slice, SliceProgress, charge_freed_row};
 use alloc::collections::VecDeque;
@@ -16,8 +16,11 @@ use wire::bytes::Put;
 
 const HOLD: u8 = 0;
 const LIST: u8 = 1;
-/// The state of a hold that is a flush.
+/// The states of a hold, besides that of an open one with writes.
+const COMMITTED: u8 = 1;
 const FLUSH: u8 = 2;
+const HAS_STEPS: u8 = 3;
+const HAS_RESULTS: u8 = 4;
 
 /// A snapshot row.
 pub(super) enum Row {
@@ -37,7 +40,12 @@ impl Row {
                 out.put(&session.0);
                 out.put_u64(deadline.0);
                 out.put_u64(deadline_max.0);
-                out.put_u8(if head.is_flush { FLUSH } else { head.is_committed.into() });
+                out.put_u8(match head.content {
+                    Content::Writes if head.is_flush => FLUSH,
+                    Content::Writes => head.is_committed.into(),
+                    Content::Steps => HAS_STEPS,
+                    Content::Results => HAS_RESULTS,
+                });
                 out.put_u64(growth.entries);
                 out.put_u64(growth.bytes);
                 put_bytes(out, name);
@@ -104,8 +112,13 @@ impl Holds {
                     session,
                     deadline,
                     deadline_max,
-                    is_committed: state > 0,
+                    is_committed: matches!(state, COMMITTED | FLUSH),
                     is_flush: state == FLUSH,
+                    content: match state {
+                        HAS_STEPS => Content::Steps,
+                        HAS_RESULTS => Content::Results,
+                        _ => Content::Writes,
+                    },
                     growth: Added { entries: from.u64()?, bytes: from.u64()? },
                     name: from.bytes()?.into(),
                 };

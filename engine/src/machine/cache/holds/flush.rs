@@ -5,18 +5,17 @@
 //! *flushed*: steps, listings and counts treat them as absent, and ticks remove them. All other
 //! requests for the database wait until that is done, as under any hold.
 
-use super::{Added, Cache, Head, Hold};
+use super::steps::answer;
+use super::{Added, Cache, Content, Head, Hold};
 use crate::ids::SessionId;
 use crate::limits::{FLUSHED_PER_ENTRY_MAX, HOLDS_MAX};
 use crate::machine::cache::{COMMON, ChangeKind};
 use crate::machine::collections::table::Row as _;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::SessionRegistry;
-use crate::machine::{Outcome, Results};
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use wire::cache::redis::{self, KeyLayout};
-use wire::cache::steps::results::{Row, Status};
+use wire::cache::steps::results::Status;
 use wire::{Code, name};
 
 impl Cache {
@@ -37,14 +36,14 @@ impl Cache {
             return Verdict::NotYet;
         }
         if self.database_keys.of(database, KeyLayout::Single) == 0 {
-            return answer(Status::Done);
+            return answer(Status::Done, &[]);
         }
 
         // The ticks find the keys in the database's own pool.
         let has_pool = self.pool_of_write(prefix) != COMMON
             || self.reserve_database(registry, name::namespace(prefix));
         if !has_pool {
-            return answer(Status::Full);
+            return answer(Status::Full, &[]);
         }
         if self.pools[self.pool_of_write(prefix)].adopts {
             return Verdict::NotYet;
@@ -64,12 +63,13 @@ impl Cache {
             deadline_max: registry.clock(),
             is_committed: true,
             is_flush: true,
+            content: Content::Writes,
             growth: Added::default(),
         };
         self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
         self.database_keys.on_flush(database);
         self.advance_flush(registry);
-        answer(Status::Done)
+        answer(Status::Done, &[])
     }
 
     /// True if the entry in `slot` is flushed.
@@ -136,10 +136,4 @@ impl Cache {
         registry.fills.note_write(self.entries[slot].key());
         self.remove_entry(registry, slot, ChangeKind::Deleted);
     }
-}
-
-fn answer(status: Status) -> Verdict {
-    let mut rows = Vec::new();
-    Row { status, results: &[] }.write(&mut rows);
-    Verdict::Now(Outcome::Results(Results::new(0, None, &rows)))
 }

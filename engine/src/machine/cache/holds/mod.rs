@@ -2,7 +2,8 @@
 //!
 //! A hold covers the keys of one Redis database that share a hash tag, and only its owner can use
 //! them. The owner reads them in any number of requests, stages writes in bounded entries, and
-//! commits. Ticks then apply the writes, and end the hold. A [flush] is a hold without writes.
+//! commits. Ticks then apply the writes, and end the hold. A [flush] is a hold without writes,
+//! and a group with collections is staged as [steps].
 //!
 //! # Invariants
 //!
@@ -15,6 +16,7 @@
 
 mod codec;
 mod flush;
+mod steps;
 
 use super::Cache;
 use super::budget::{Added, Growth};
@@ -66,11 +68,31 @@ struct Head {
     is_committed: bool,
     /// True for a flush, which is always committed.
     is_flush: bool,
+    content: Content,
     /// The entries and bytes that the staged writes add to the cache.
     growth: Added,
 }
 
+/// The meaning of a hold's lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Writes,
+    Steps,
+    /// The pages of the row of steps that have run. The hold's keys are free again.
+    Results,
+}
+
 impl Head {
+    /// True if the hold keeps other clients away from a key.
+    fn blocks(&self, key: &[u8]) -> bool {
+        self.content != Content::Results && self.covers(key)
+    }
+
+    /// Extends the hold, up to the limit on its total duration.
+    fn renew(&mut self, now: Elapsed) {
+        self.deadline = self.deadline_max.min(now + millis(HOLD_IDLE_MS));
+    }
+
     fn covers(&self, key: &[u8]) -> bool {
         name::namespace(key) == name::namespace(&self.name)
             && name::tag(key) == name::tag(&self.name)
@@ -90,20 +112,24 @@ impl Holds {
     }
 
     pub(super) fn cover(&self, key: &[u8]) -> bool {
-        self.all.iter().any(|it| it.head.covers(key))
+        self.all.iter().any(|it| it.head.blocks(key))
+    }
+
+    pub(super) fn are_flushing(&self, key: &[u8]) -> bool {
+        self.all.iter().any(|it| it.head.is_flush && it.head.covers(key))
     }
 
     /// True if a hold keeps steps away from one of `keys`. A flush does not.
     #[inline]
     pub(super) fn keep_steps_from<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
-        let is_held = |key| self.all.iter().any(|it| !it.head.is_flush && it.head.covers(key));
+        let is_held = |key| self.all.iter().any(|it| !it.head.is_flush && it.head.blocks(key));
         !self.is_empty() && keys.any(is_held)
     }
 
     /// True if hold `id` is not committed yet, and covers all of `keys`.
     pub(in crate::machine) fn admit(&self, id: u64, keys: &[&[u8]]) -> bool {
         let head = self.all.iter().map(|it| &it.head).find(|it| it.id == id && !it.is_committed);
-        head.is_some_and(|it| keys.iter().all(|key| it.covers(key)))
+        head.is_some_and(|it| keys.iter().all(|key| it.blocks(key)))
     }
 
     /// The time at which a tick is needed, to end a hold or to apply its writes.
@@ -165,13 +191,15 @@ impl Cache {
             return Verdict::refused(Code::HoldEnded);
         };
 
-        // Every step renews the hold, up to the limit on its total duration.
         let head = &mut self.holds.all[index].head;
-        head.deadline = head.deadline_max.min(registry.clock() + millis(HOLD_IDLE_MS));
+        head.renew(registry.clock());
 
         match step {
             // Staging nothing only renews the hold.
             HoldStep::Stage if ops.is_empty() => reply_with([id]),
+            HoldStep::Stage | HoldStep::Commit if head.content != Content::Writes => {
+                Verdict::refused(Code::BadMessage)
+            }
             HoldStep::Stage => self.stage(registry, index, ops),
             HoldStep::Commit => {
                 head.is_committed = true;
@@ -209,6 +237,7 @@ impl Cache {
             deadline_max: now + millis(HOLD_TOTAL_MS),
             is_committed: false,
             is_flush: false,
+            content: Content::Writes,
             growth: Added::default(),
         };
         self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });

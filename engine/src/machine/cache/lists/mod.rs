@@ -16,6 +16,7 @@ use super::budget::Growth;
 use super::{COMMON, Cache, ChangeKind, Lookup};
 use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
+use keyspace::Collection;
 use wire::cache::redis;
 use wire::layout::Range;
 use wire::name;
@@ -23,12 +24,12 @@ use wire::name;
 /// The state in which an atomic group leaves a key.
 #[derive(Clone, Copy)]
 pub(super) struct Pending<'a> {
-    lookup: Lookup<'a>,
-    change: Change<'a>,
+    pub lookup: Lookup<'a>,
+    pub change: Change<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Change<'a> {
+pub(super) enum Change<'a> {
     None,
     /// The key stays absent, but was deleted, which cancels a running fill.
     DeletedAbsent,
@@ -37,6 +38,12 @@ enum Change<'a> {
     Written {
         kept: usize,
         tail: &'a [u8],
+        deadline: Elapsed,
+    },
+    /// The key gets this collection.
+    Collection {
+        header: &'a [u8],
+        collection: &'a Collection,
         deadline: Elapsed,
     },
 }
@@ -62,7 +69,7 @@ impl Cache {
     /// use the room of the keys that the group deletes, so that a key can be renamed in a full
     /// database.
     #[inline(always)]
-    fn store_group<'a>(
+    pub(super) fn store_group<'a>(
         &mut self,
         registry: &mut SessionRegistry,
         group: impl ExactSizeIterator<Item = Pending<'a>> + Clone,
@@ -97,9 +104,17 @@ impl Cache {
         group: impl Iterator<Item = Pending<'a>>,
         mut growth_so_far: Option<&mut Growth>,
     ) -> Result<(), Full> {
-        for Pending { lookup: Lookup { key, found, .. }, change } in group {
-            let Change::Written { kept, tail, .. } = change else { continue };
-            let value_bytes = kept + tail.len();
+        for Pending { lookup, change } in group {
+            let Lookup { key, found, .. } = lookup;
+            let value_bytes = match change {
+                Change::Written { kept, tail, .. } => kept + tail.len(),
+                Change::Collection { header, collection, .. } => {
+                    let growth = growth_so_far.as_deref_mut();
+                    self.find_room_for_collection(registry, lookup, header, collection, growth)?;
+                    continue;
+                }
+                _ => continue,
+            };
             self.ensure_pool(registry, key)?;
 
             // The entry alone may be too large, even for an empty pool. Or the room may be used up,
@@ -112,6 +127,26 @@ impl Cache {
             }
         }
         Ok(())
+    }
+
+    #[inline(never)]
+    fn find_room_for_collection(
+        &mut self,
+        registry: &mut SessionRegistry,
+        lookup: Lookup<'_>,
+        header: &[u8],
+        collection: &Collection,
+        growth_so_far: Option<&mut Growth>,
+    ) -> Result<(), Full> {
+        let Lookup { key, found, .. } = lookup;
+        self.ensure_pool(registry, key)?;
+
+        // In a pool that evicts, a collection that outgrew it would push out all keys, and itself.
+        let bytes = self.growth_with(lookup, header, collection).max(0).cast_unsigned();
+        let is_too_large = bytes > 0 && !self.fits_empty_pool(key, collection.cost() as usize);
+        let is_full =
+            is_too_large || self.lacks_room_to_grow(registry, found, key, bytes, growth_so_far);
+        if is_full { Err(Full) } else { Ok(()) }
     }
 
     /// Gives the Redis database of `key` its own pool before its first write, because the common
@@ -145,6 +180,9 @@ impl Cache {
             Change::Written { kept, tail, deadline } => {
                 assert!(kept == 0 || lookup.found.is_some(), "only a stored value can be kept");
                 self.write(registry, lookup, kept, tail, deadline);
+            }
+            Change::Collection { header, collection, deadline } => {
+                self.write_collection(registry, lookup, header, collection, deadline);
             }
         }
     }

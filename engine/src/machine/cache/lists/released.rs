@@ -178,6 +178,19 @@ impl Cache {
         }
         assert!(registry.range().is_none_or(|it| it == range), "the registry has the same range");
 
+        // An operation that depends on a value must not meet a collection.
+        let needs_value = |at: usize| {
+            matches!(ops[at].op, Op::Add(_) | Op::Append(_))
+                || conditions.iter().any(|it| usize::from(it.index) == at)
+        };
+        let is_typed = |at: usize| {
+            let is_live = |slot: &u32| self.entries[*slot].deadline > registry.expiry_clock();
+            self.has_collection(self.entries.find(ops[at].key).filter(is_live))
+        };
+        if registry.rules().steps && (0..ops.len()).any(|at| needs_value(at) && is_typed(at)) {
+            return Verdict::refused(Code::WrongType);
+        }
+
         // Removals are recorded only from the shard's first `AbsentSince` check on.
         if ops.iter().any(|it| matches!(it.op, Op::AbsentSince(_))) {
             self.removals.start(registry);

@@ -10,9 +10,9 @@
 //! - A call's results are remembered for its retries, within its principal's share of a limit for
 //!   the whole shard.
 
-use super::{Change, Pending, has_every_key};
+use super::{Change, Full, Pending, has_every_key};
 use crate::ids::SessionId;
-use crate::limits::{REMEMBERED_FREE_BYTES, STEPS_WORK_BYTES_MAX};
+use crate::limits::{EFFORT_MAX, REMEMBERED_FREE_BYTES, STEPS_WORK_BYTES_MAX};
 use crate::machine::cache::{Cache, CacheEntry, Lookup};
 use crate::machine::collections::table::Probe;
 use crate::machine::context::Verdict;
@@ -21,15 +21,16 @@ use crate::machine::{Outcome, Results, View};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::slice;
-use keyspace::job::Copy;
-use keyspace::{Budget, Draft, Entries, Group, Halt, Stored};
+use keyspace::job::{self, Copy};
+use keyspace::{Budget, Collection, Draft, Entries, Group, Halt, Stored};
 use wire::Code;
 use wire::cache::redis::Epoch;
-use wire::cache::steps::results::{Row, Status};
-use wire::cache::steps::{self, Action, Step};
+use wire::cache::steps::collections::{Call, Op};
+use wire::cache::steps::results::{Row, Status, Value};
+use wire::cache::steps::{self, Action, Staged, Step};
 use wire::layout::Range;
-use wire::limits::{APPLY_BYTES_MAX, RESULTS_BYTES_MAX, STEPS_MAX};
-use wire::message::{CacheCommands, CacheQueries};
+use wire::limits::{APPLY_BYTES_MAX, AWAITED_KEYS_MAX, RESULTS_BYTES_MAX, STEPS_MAX};
+use wire::message::{CacheAwait, CacheCommands, CacheQueries};
 
 /// The part of a shard's cache that the remembered results of its calls may equal in size, and the
 /// bounds on that size in bytes.
@@ -54,6 +55,8 @@ struct Reader<'a> {
 struct Rows {
     encoded: Vec<u8>,
     budget: Budget,
+    /// The effort that the budget began with.
+    allowance: usize,
     /// The offset of the row of the group that is running.
     start: usize,
 }
@@ -63,6 +66,16 @@ struct Rows {
 enum Next {
     Runs,
     Stops,
+    /// No group has run, because the first needs more effort than the shard's pace allows now.
+    Waits,
+}
+
+/// The properties of a request's steps that most requests lack.
+#[derive(Clone, Copy, Default)]
+struct Traits {
+    publishes: bool,
+    /// True if a step has more than one name.
+    has_further_names: bool,
 }
 
 impl Cache {
@@ -75,51 +88,120 @@ impl Cache {
         session: u32,
         request: &CacheCommands<'_>,
     ) -> Verdict {
-        let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
-            Ok(steps) => steps,
+        let (steps, traits) = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
+            Ok(admitted) => admitted,
             Err(code) => return Verdict::refused(code),
         };
-        if let [Step { action: Action::Flush, key, .. }] = steps[..] {
-            return self.flush(registry, SessionId(request.call.session), key.name);
+
+        let session_id = SessionId(request.call.session);
+        match steps[..] {
+            [Step { action: Action::Flush, key, .. }] => {
+                return self.flush(registry, session_id, key.name);
+            }
+            [Step { action: Action::Staged(_), .. }, ..] => {
+                return self.step_staged(registry, range, session_id, &steps);
+            }
+            _ => {}
         }
-        if steps.iter().flat_map(Step::names).any(|name| self.owner_of(name).is_some()) {
+        if self.owned() > 0 && names_of(&steps).any(|name| self.owner_of(name).is_some()) {
             return Verdict::NotYet;
         }
 
-        let mut rows = Rows::new(steps.len(), 0, self.room_for_results(registry, session));
-        let mut probes = self.prefetch_all(steps.iter().flat_map(Step::names)).into_iter();
+        let results_bytes = self.room_for_results(registry, session);
+        let mut rows =
+            Rows::new(steps.len(), 0, results_bytes, self.pace.allowance(registry.clock()));
+        let next = self.run_groups(registry, &steps, traits, request.round, &mut rows);
+        if next == Next::Waits {
+            return Verdict::NotYet;
+        }
+
+        let mark = (next == Next::Runs).then(|| registry.issued());
+        Verdict::Now(Outcome::Results(Results::new(request.round, mark, &rows.encoded)))
+    }
+
+    /// Applies a group that a hold has collected, and returns its row. Returns `None` if it must
+    /// wait.
+    pub(in crate::machine::cache) fn run_large_group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        group: &[Step<'_>],
+        results_bytes: usize,
+    ) -> Option<Vec<u8>> {
+        let mut rows =
+            Rows::new(group.len(), 0, results_bytes, self.pace.allowance(registry.clock()));
+        let traits = Traits { publishes: true, has_further_names: true };
+        let next = self.run_groups(registry, group, traits, 0, &mut rows);
+        (next != Next::Waits).then_some(rows.encoded)
+    }
+
+    /// Applies groups until one stops the request.
+    fn run_groups(
+        &mut self,
+        registry: &mut SessionRegistry,
+        steps: &[Step<'_>],
+        traits: Traits,
+        round: u64,
+        rows: &mut Rows,
+    ) -> Next {
+        let mut probes = self.probe_names(steps, traits).into_iter();
         let mut handles = Vec::new();
         let mut group = Group::default();
         let mut next = Next::Runs;
 
         for steps in steps.chunk_by(|_, next| next.joins) {
             handles.clear();
-            for (name, probe) in steps.iter().flat_map(Step::names).zip(&mut probes) {
+            for (name, probe) in names_of(steps).zip(&mut probes) {
                 let found = self.live_entry(registry, &probe, name);
                 handles.push((probe, self.remove_if_flushed(registry, found)));
             }
 
             let now = registry.expiry_clock();
-            let round = request.round;
             let mut reader = Reader { cache: self, registry, handles: handles.iter(), now, round };
             let mut ran = rows.run(&mut group, &mut reader, steps);
 
             if ran == Ok(Status::Done) {
-                let stored = self.store_group(registry, group.drafts().iter().map(pending));
+                let stored = self.store_drafts(registry, group.drafts());
                 ran = stored.map(|()| Status::Done).map_err(|_| Ended::With(Status::Full));
             } else if ran == Err(Ended::Unsure) {
                 // Removals are recorded only once a shard needs them.
                 self.removals.start(registry);
             }
+            if traits.publishes && ran == Ok(Status::Done) {
+                self.publish(registry, steps);
+            }
 
             next = rows.finish(steps, ran);
-            if next == Next::Stops {
+            if next != Next::Runs {
                 break;
             }
         }
 
-        let mark = (next == Next::Runs).then(|| registry.issued());
-        Verdict::Now(Outcome::Results(Results::new(request.round, mark, &rows.encoded)))
+        self.pace = self.pace.after(registry.clock(), rows.effort_spent());
+        next
+    }
+
+    #[inline(always)]
+    fn store_drafts(
+        &mut self,
+        registry: &mut SessionRegistry,
+        drafts: &[Draft<'_, Handle>],
+    ) -> Result<(), Full> {
+        let is_stored = self.overdrafts.is_empty()
+            && self.store_group(registry, drafts.iter().map(pending)).is_ok();
+        if is_stored {
+            return Ok(());
+        }
+        self.store_with_overdraft(registry, &Vec::from_iter(drafts.iter().map(pending)))
+    }
+
+    /// Publishes the messages of a group that has taken effect.
+    #[cold]
+    fn publish(&mut self, registry: &mut SessionRegistry, steps: &[Step<'_>]) {
+        for step in steps {
+            if let Action::Publish { channel, message } = step.action {
+                self.channels.publish(registry, channel, message);
+            }
+        }
     }
 
     /// Runs groups of steps at time `at`, up to the first one that would change something.
@@ -130,45 +212,109 @@ impl Cache {
         request: &CacheQueries<'_>,
         at: Elapsed,
     ) -> View<'static> {
-        let steps = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
-            Ok(steps)
-                if steps
-                    .iter()
-                    .any(|it| matches!(it.action, Action::Rename(..) | Action::Flush)) =>
-            {
+        let (steps, traits) = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
+            Ok(admitted) => admitted,
+            Err(code) => return View::Refused(code),
+        };
+        match steps.first().map(|first| first.action) {
+            Some(Action::Staged(Staged::Page(hold, at, token))) => self.read_page(hold, at, token),
+            Some(Action::Flush | Action::Staged(_)) => View::Refused(Code::BadMessage),
+            _ if traits.publishes => View::Refused(Code::BadMessage),
+            _ => match self.query(registry, &steps, traits, at) {
+                Ok(rows) => View::queue_rows((0, rows)),
+                Err(view) => view,
+            },
+        }
+    }
+
+    /// Finds out at time `at` whether a key can serve a blocked command.
+    pub(in crate::machine) fn check_readiness(
+        &self,
+        registry: &SessionRegistry,
+        range: Range,
+        request: &CacheAwait<'_>,
+        at: Elapsed,
+    ) -> View<'static> {
+        let is_test = |step: &Step<'_>| {
+            matches!(step.action, Action::Collection(Call { op: Op::IsReady, others: [], .. }))
+        };
+        let (steps, traits) = match self.admit_steps(range, Epoch(request.epoch), request.steps) {
+            Ok((steps, _)) if steps.len() > AWAITED_KEYS_MAX || !steps.iter().all(is_test) => {
                 return View::Refused(Code::BadMessage);
             }
-            Ok(steps) => steps,
+            Ok(admitted) => admitted,
             Err(code) => return View::Refused(code),
         };
 
-        // No step renames, so each has one name.
+        let has_result = |row: Row<'_>| {
+            let mut results = wire::bytes::Reader::new(row.results);
+            core::iter::from_fn(|| Value::read(&mut results).ok()).any(|it| it != Value::Nil)
+        };
+        let is_ready = match self.query(registry, &steps, traits, at) {
+            Ok(rows) => Row::each(&rows).map_while(Result::ok).any(has_result),
+            // The command itself finds out whether its key has expired.
+            Err(View::Due) => true,
+            Err(view) => return view,
+        };
+
+        let waits = !is_ready && request.wait_ms > 0;
+        if waits { View::Quiet } else { View::queue_rows((is_ready.into(), Vec::new())) }
+    }
+
+    /// Returns the rows of admitted steps, or else the answer to their whole request.
+    fn query(
+        &self,
+        registry: &SessionRegistry,
+        steps: &[Step<'_>],
+        traits: Traits,
+        at: Elapsed,
+    ) -> Result<Vec<u8>, View<'static>> {
         let now = registry.expiry_time(at.max(registry.clock()));
-        let probes = self.prefetch_all(steps.iter().map(|it| it.key.name));
-        let mut handles = Vec::with_capacity(steps.len());
-        for (step, probe) in steps.iter().zip(probes) {
-            match self.find_for_read(registry, &probe, step.key.name, now) {
-                Ok(found) => handles.push((probe, found)),
-                Err(view) => return view,
-            }
+        let probes = self.probe_names(steps, traits);
+        let mut handles = Vec::with_capacity(probes.len());
+        for (name, probe) in names_of(steps).zip(probes) {
+            handles.push((probe, self.find_for_read(registry, &probe, name, now)?));
         }
 
-        let (steps, values_bytes) = self.groups_that_fit(&steps, &handles);
+        let (steps, values_bytes) = if traits.has_further_names {
+            (steps, 0)
+        } else {
+            self.groups_that_fit(steps, &handles)
+        };
+        let pace = self.pace_of_reads.get();
+        let mut rows = Rows::new(steps.len(), values_bytes, RESULTS_BYTES_MAX, pace.allowance(at));
         let mut reader = Reader { cache: self, registry, handles: handles.iter(), now, round: 0 };
-        let mut rows = Rows::new(steps.len(), values_bytes, RESULTS_BYTES_MAX);
         let mut group = Group::default();
         let mut rest = &handles[..];
+        let mut next = Next::Runs;
+
         for steps in steps.chunk_by(|_, next| next.joins) {
-            reader.handles = rest.split_off(..steps.len()).expect("each step has one").iter();
+            let count =
+                if traits.has_further_names { names_of(steps).count() } else { steps.len() };
+            reader.handles = rest.split_off(..count).expect("each name has one").iter();
             let mut ran = rows.run(&mut group, &mut reader, steps);
             if ran.is_ok() && group.drafts().iter().any(|it| has_effect(registry, it)) {
                 ran = Err(Ended::Postponed);
             }
-            if rows.finish(steps, ran) == Next::Stops {
+
+            next = rows.finish(steps, ran);
+            if next != Next::Runs {
                 break;
             }
         }
-        View::queue_rows((0, rows.encoded))
+
+        self.pace_of_reads.set(pace.after(at, rows.effort_spent()));
+        if next == Next::Waits { Err(View::Refused(Code::Busy)) } else { Ok(rows.encoded) }
+    }
+
+    /// Hashes the names of steps, and prefetches their entries.
+    #[inline]
+    fn probe_names(&self, steps: &[Step<'_>], traits: Traits) -> Vec<Probe> {
+        if traits.has_further_names {
+            self.prefetch_all(names_of(steps))
+        } else {
+            self.prefetch_all(steps.iter().map(|it| it.key.name))
+        }
     }
 
     /// Returns the first groups whose values may fit into one reply, and the size of those values.
@@ -207,8 +353,10 @@ impl Cache {
             found.filter(|slot| self.entries[*slot].deadline > now && !self.is_flushed(*slot));
         self.count_lookup(&probe, name, found);
 
-        let Stored { version, deadline, value } = stored(&self.entries[found?]);
-        Some(Stored { version, deadline, value: value.to_vec() })
+        let slot = found?;
+        let Stored { version, deadline, value } = stored(&self.entries[slot]);
+        let collection = self.collection_at(slot).cloned();
+        Some(job::Entry { version, deadline, value: value.to_vec(), collection })
     }
 
     /// Decodes a request's steps, and checks that they may use their keys now.
@@ -218,18 +366,26 @@ impl Cache {
         range: Range,
         epoch: Epoch,
         encoded: &'a [u8],
-    ) -> Result<Vec<Step<'a>>, Code> {
+    ) -> Result<(Vec<Step<'a>>, Traits), Code> {
         if encoded.len() > APPLY_BYTES_MAX {
             return Err(Code::BadMessage);
         }
 
         let mut steps = Vec::with_capacity((encoded.len() / 24).min(STEPS_MAX) + 1);
+        let mut traits = Traits::default();
         let mut has_flush = false;
         for step in steps::each(encoded) {
             let step = step.map_err(|_| Code::BadMessage)?;
-            has_flush |= matches!(step.action, Action::Flush);
-            if steps.len() == STEPS_MAX || matches!(step.action, Action::Script(_)) {
-                return Err(Code::BadMessage);
+            match step.action {
+                _ if steps.len() == STEPS_MAX => return Err(Code::BadMessage),
+                Action::Script(_) => return Err(Code::BadMessage),
+                Action::Staged(_) if !steps.is_empty() => return Err(Code::BadMessage),
+                Action::Flush => has_flush = true,
+                Action::Publish { .. } => traits.publishes = true,
+                Action::Rename(..) | Action::Collection(Call { others: [_, ..], .. }) => {
+                    traits.has_further_names = true;
+                }
+                _ => {}
             }
             steps.push(step);
         }
@@ -238,13 +394,16 @@ impl Cache {
         }
 
         self.check_epoch(epoch)?;
-        if self.holds.keep_steps_from(steps.iter().flat_map(Step::names)) {
+        if matches!(steps[..], [Step { action: Action::Staged(_), .. }, ..]) {
+            return Ok((steps, traits));
+        }
+        if self.holds.keep_steps_from(names_of(&steps)) {
             return Err(Code::Busy);
         }
-        if !has_every_key(range, steps.iter().flat_map(Step::names)) {
+        if !has_every_key(range, names_of(&steps)) {
             return Err(Code::BatchApart);
         }
-        Ok(steps)
+        Ok((steps, traits))
     }
 
     /// Looks up a key for a read at `now`. The error is the answer to the whole read, as in
@@ -296,14 +455,21 @@ enum Ended {
     Unsure,
     /// It gets no row, so that its sender repeats it.
     Postponed,
+    /// It is the first of its request, which must wait for the shard's pace.
+    TooSoon,
 }
 
 impl Rows {
     /// `values_bytes` is the expected size of the values that the steps read.
-    fn new(steps: usize, values_bytes: usize, results_bytes: usize) -> Rows {
-        let budget = Budget { results_bytes, work_bytes: STEPS_WORK_BYTES_MAX };
+    fn new(steps: usize, values_bytes: usize, results_bytes: usize, allowance: usize) -> Rows {
+        let budget = Budget { results_bytes, work_bytes: STEPS_WORK_BYTES_MAX, effort: allowance };
         let capacity = 16 * steps + values_bytes.min(results_bytes);
-        Rows { encoded: Vec::with_capacity(capacity), budget, start: 0 }
+        Rows { encoded: Vec::with_capacity(capacity), budget, allowance, start: 0 }
+    }
+
+    #[inline]
+    fn effort_spent(&self) -> usize {
+        self.allowance - self.budget.effort
     }
 
     /// Begins a group's row, and runs the group without storing its writes.
@@ -322,9 +488,10 @@ impl Rows {
             Halt::Changed => Ended::With(Status::Changed),
             Halt::Unsure => Ended::Unsure,
             // A group that is not the first may fit into the next request.
+            Halt::Exceeded if self.start == 0 && self.allowance < EFFORT_MAX => Ended::TooSoon,
             Halt::Exceeded if self.start == 0 => Ended::With(Status::Declined),
             Halt::Exceeded | Halt::Stale => Ended::Postponed,
-            Halt::Unsupported => unreachable!("no such step is admitted"),
+            Halt::Unsupported => Ended::With(Status::Failed),
         })
     }
 
@@ -339,6 +506,7 @@ impl Rows {
             Err(Ended::With(status)) => Some(status),
             Err(Ended::Unsure) => Some(Status::Declined),
             Err(Ended::Postponed) => None,
+            Err(Ended::TooSoon) => return Next::Waits,
         };
 
         self.encoded.truncate(self.start);
@@ -379,6 +547,11 @@ impl Entries for Reader<'_> {
     }
 
     #[inline]
+    fn collection(&self, (_, found): Handle) -> Option<&Collection> {
+        self.cache.collection_at(found?)
+    }
+
+    #[inline]
     fn on_read(&self, (probe, found): Handle, name: &[u8]) {
         // Every replica runs a logged read, which should count once.
         if self.cache.is_leading {
@@ -389,7 +562,7 @@ impl Entries for Reader<'_> {
     fn has_stayed_absent(&mut self, name: &[u8], mark: u64) -> bool {
         // A flush has removed keys that are not recorded yet.
         let removals = &self.cache.removals;
-        let is_complete = removals.is_started() && !self.cache.holds.cover(name);
+        let is_complete = removals.is_started() && !self.cache.holds.are_flushing(name);
         let is_recorded = is_complete && !removals.may_have_removed(name, mark);
         is_recorded || mark == self.registry.issued()
     }
@@ -404,6 +577,11 @@ impl Entries for Reader<'_> {
         // Another round may have run the same call, with other effects.
         results.mark().filter(|_| results.round() == self.round)
     }
+}
+
+#[inline(always)]
+fn names_of<'a>(steps: &[Step<'a>]) -> impl Iterator<Item = &'a [u8]> {
+    steps.iter().flat_map(Step::names)
 }
 
 /// True if storing a draft would change the state. Deleting an absent key ends a running fill.
@@ -421,6 +599,13 @@ fn stored(entry: &CacheEntry) -> Stored<&[u8]> {
 fn pending<'d>(draft: &'d Draft<'_, Handle>) -> Pending<'d> {
     let (probe, found) = draft.handle;
     let change = match (draft.exists(), draft.is_changed) {
+        (true, true) if let (Some(collection), 0) = (&draft.collection, draft.kept) => {
+            Change::Collection {
+                header: &draft.tail,
+                collection,
+                deadline: Elapsed(draft.deadline),
+            }
+        }
         (true, true) => Change::Written {
             kept: draft.kept,
             tail: &draft.tail,

@@ -1,5 +1,6 @@
 //! Tests of cache entries: versions, preconditions, TTLs and replacement.
 
+mod collections;
 mod databases;
 pub mod eviction;
 mod namespaces;

@@ -48,6 +48,7 @@ use limits::{Allowed, Limit};
 use requests::Requests;
 use tenants::Tenants;
 use wire::cache::steps;
+use wire::cache::steps::collections::Access;
 use wire::command::{CacheOp, Command, Op, QueueOp};
 use wire::limits::VALUE_BYTES_MAX;
 
@@ -338,6 +339,9 @@ impl Admission {
     }
 }
 
+/// The size that a collection is assumed to have if a step derives it from others, in bytes.
+const DERIVED_BYTES: u64 = 64 << 10;
+
 /// The credit that a write uses. Each delivery takes memory that the request's size does not show.
 #[inline]
 fn weight(proposal: &Proposal<'_>, command: &Command<'_>) -> i64 {
@@ -349,7 +353,7 @@ fn weight(proposal: &Proposal<'_>, command: &Command<'_>) -> i64 {
         + deliveries * MESSAGE_ROW_BYTES / GROWTH_PER_BYTE as i64
 }
 
-/// The size of a request, plus the zeros with which it may pad values.
+/// The size of a request, plus the zeros with which it may pad values, and what it may derive.
 #[inline(always)]
 fn written_bytes(proposal: &Proposal<'_>, command: &Command<'_>) -> u64 {
     let padding = match &command.op {
@@ -363,6 +367,7 @@ fn written_bytes(proposal: &Proposal<'_>, command: &Command<'_>) -> u64 {
 fn padding_bytes(encoded: &[u8]) -> u64 {
     let offsets = steps::each(encoded).map_while(Result::ok).map(|step| match step.action {
         steps::Action::Overwrite(offset, _) => offset.min(VALUE_BYTES_MAX as u64),
+        steps::Action::Collection(call) if call.op.access() == Access::Derive => DERIVED_BYTES,
         _ => 0,
     });
     offsets.sum::<u64>().min(STEPS_WORK_BYTES_MAX as u64)

@@ -11,6 +11,7 @@ pub mod reads;
 mod renewals;
 pub mod stage;
 mod transfer;
+pub mod waiters;
 
 use crate::ids::{GroupId, Index, Term};
 use crate::shard::clients::responder::Hint;

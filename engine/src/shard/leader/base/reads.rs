@@ -250,8 +250,12 @@ fn is_watch_without_visible_changes(state: &State, read: &Read<'_>, reply: &[u8]
     let is_empty = |changes: CacheChanges<'_>| {
         changes.rows.is_empty() && changes.cursor > state.machine().mark()
     };
-    matches!(read, Read::Changes(watch) if watch.wait_ms > 0)
-        && CacheChanges::decode(reply).is_ok_and(is_empty)
+    let waits = match read {
+        Read::Changes(watch) => watch.wait_ms > 0,
+        Read::Channels(watch) => watch.wait_ms > 0,
+        _ => false,
+    };
+    waits && CacheChanges::decode(reply).is_ok_and(is_empty)
 }
 
 #[cfg(test)]

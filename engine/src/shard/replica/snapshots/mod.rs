@@ -219,6 +219,7 @@ impl Replica {
         self.snapshots.has_work()
             || self.can_reload()
             || self.is_compacting
+            || matches!(&self.state, State::Data(machine) if machine.has_garbage())
             || self.is_seed_due()
             || self.is_backup_due()
             || self.checks.is_running()
@@ -231,7 +232,13 @@ impl Replica {
     /// 3. Decode the leader's snapshot, or reload this replica's own after an unload.
     /// 4. Compact the cache.
     /// 5. Free discarded snapshot pieces and state machines.
+    ///
+    /// Removed collections are freed beside any of them, because a snapshot can take long.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
+        if let State::Data(machine) = &mut self.state {
+            machine.free_garbage(slice);
+        }
+
         // No snapshot can begin while a hash or another snapshot is being made, so those two
         // come first.
         if self.checks.is_running() {

@@ -96,6 +96,7 @@ impl<'p> Subject<'p> {
     fn may_take_all(self, encoded: &[u8]) -> bool {
         let may_take = |Step { key, action, .. }: Step<'_>| match action {
             Action::Script(_) => self.has(&[Verb::ScriptRun], |_| true),
+            Action::Publish { channel, .. } => self.may(&[Verb::ChannelPublish], channel),
             action if action.writes() => self.may(&[Verb::CacheWrite], key.name),
             _ => self.may(&[Verb::CacheRead], key.name),
         };
@@ -235,6 +236,7 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
             &[Verb::QueueManage]
         }
         (Family::Queue, _) => &[Verb::QueuePop],
+        (_, ChannelWatch::KIND) => &[Verb::ChannelSubscribe],
         (_, CacheCheck::KIND) => &[Verb::CacheRead, Verb::CacheWrite],
         (_, CacheShow::KIND | CacheAskOwner::KIND) => &[Verb::CacheRead, Verb::CacheManage],
         (_, CacheConfigure::KIND | CacheSetPolicy::KIND | CacheSetAutoEviction::KIND) => {
@@ -256,6 +258,7 @@ pub(super) fn steps_of<'a>(request: &Request<'a>) -> Option<&'a [u8]> {
         Request::Cache(
             CacheRequest::CacheCommands(CacheCommands { steps, .. })
             | CacheRequest::CacheQueries(CacheQueries { steps, .. })
+            | CacheRequest::CacheAwait(CacheAwait { steps, .. })
             | CacheRequest::CacheScripts(CacheScripts { steps, .. }),
         ) => Some(steps),
         _ => None,

@@ -87,9 +87,12 @@ impl Recipe<'_> {
                     push(&mut rows, rng.bool(), key, ops[rng.usize(..ops.len())]);
                 }
             }
-            CacheCommands::KIND | CacheQueries::KIND | CacheScripts::KIND => {
-                let actions = [Action::Get, Action::Ttl, Action::Delete, Action::Append(b"1")];
-                let count = if kind == CacheQueries::KIND { 2 } else { actions.len() };
+            CacheCommands::KIND | CacheQueries::KIND | CacheScripts::KIND | CacheAwait::KIND => {
+                let publish = Action::Publish { channel: &other, message: b"1" };
+                let actions =
+                    [Action::Get, Action::Ttl, Action::Delete, Action::Append(b"1"), publish];
+                let only_reads = [CacheQueries::KIND, CacheAwait::KIND].contains(&kind);
+                let count = if only_reads { 2 } else { actions.len() };
                 for (at, key) in [name, &other].into_iter().enumerate() {
                     let step = Step::joined(Key::named(key), actions[rng.usize(..count)]);
                     Step { joins: at > 0 && rng.bool(), ..step }.write(&mut rows);

@@ -2,11 +2,9 @@
 
 use super::Shared;
 use super::bank::COUNTER;
-use crate::workload::names::REDIS_DATABASE;
+use super::users::{Answer, User, Way, encode};
 use engine::time::{Duration, Time};
-use resp::{Protocol, Reply};
 use std::collections::VecDeque;
-use std::str::Lines;
 use wire::cache::redis::Epoch;
 
 /// The TTL of a lock, in milliseconds. It outlasts a run.
@@ -33,25 +31,9 @@ const SUM: &str = "local sum = redis.call('get', KEYS[1]) or 0
     for _, key in ipairs(ARGV) do sum = sum + (redis.call('get', key) or 0) end
     return sum + 0";
 
-/// A reply as text, such as `OK`, `7` or `nil`. An array's elements are separated by spaces.
-#[derive(PartialEq, Eq)]
-pub(super) enum Answer {
-    Done(String),
-    NotApplied,
-    Unknown,
-}
-
-/// The way in which a command is sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
-    Plain,
-    Script,
-}
-
 #[derive(Clone, Copy, Debug)]
 enum Command {
     /// A command that must be accepted.
-    Select,
     Multi,
     Queued(usize, i64),
 
@@ -89,34 +71,9 @@ pub(super) struct Caller {
     held: Option<(Epoch, Time)>,
     pending: VecDeque<Command>,
     is_unsure: bool,
-    has_selected: bool,
     next_at: Time,
     /// The time of its last reply that was not an error.
-    pub answered_at: Time,
-}
-
-impl Answer {
-    /// Decodes the next reply.
-    pub fn read(lines: &mut Lines<'_>) -> Option<Answer> {
-        Some(match lines.next()?.split_at(1) {
-            ("-", text) if text.starts_with("TIMEOUT") || text.contains("only some") => {
-                Answer::Unknown
-            }
-            ("-", text) if text.starts_with("ERR") => panic!("a valid command got {text}"),
-            ("-", _) => Answer::NotApplied,
-            ("$", "-1") => Answer::Done("nil".into()),
-            ("$", _) => Answer::Done(lines.next()?.into()),
-            ("*", count) => {
-                let element = |_| match Answer::read(lines) {
-                    Some(Answer::Done(text)) => text,
-                    _ => panic!("an array has an error"),
-                };
-                let count: usize = count.parse().expect("no caller watches keys");
-                Answer::Done(Vec::from_iter((0..count).map(element)).join(" "))
-            }
-            (_, text) => Answer::Done(text.into()),
-        })
-    }
+    answered_at: Time,
 }
 
 impl Caller {
@@ -130,44 +87,9 @@ impl Caller {
             held,
             pending,
             is_unsure,
-            has_selected: false,
             next_at: Time::ZERO,
             answered_at: Time::ZERO,
         }
-    }
-
-    /// Returns the next commands, encoded. A caller with its own keys does not wait for earlier
-    /// replies.
-    pub fn send(&mut self, now: Time, shared: &mut Shared) -> Vec<u8> {
-        if self.is_unsure && self.pending.is_empty() {
-            (self.generation, self.values, self.is_unsure) =
-                (self.generation + 1, [None; 3], false);
-        }
-        if now < self.next_at
-            || self.is_unsure
-            || shared.rests
-            || self.pending.len() > if self.locks { 0 } else { 40 }
-        {
-            return Vec::new();
-        }
-        self.next_at =
-            now + Duration::from_millis(shared.rng.u64(..if self.locks { 200 } else { 15 }));
-
-        let mut commands = Vec::from_iter((!self.has_selected).then_some(Command::Select));
-        self.has_selected = true;
-        if self.locks {
-            commands.push(self.draw_for_lock(now, shared));
-        } else {
-            (0..shared.rng.usize(1..5)).for_each(|_| draw(shared, &mut commands));
-        }
-
-        let mut out = Vec::new();
-        for command in commands {
-            let words = self.words(command).into_iter().map(Reply::bulk).collect();
-            Reply::Array(words).encode(Protocol::Resp2, &mut out);
-            self.pending.push_back(command);
-        }
-        out
     }
 
     fn draw_for_lock(&mut self, now: Time, shared: &mut Shared) -> Command {
@@ -193,7 +115,6 @@ impl Caller {
         let accounts = Vec::from_iter((0..ACCOUNTS).map(account)).join(" ");
 
         let (script, line) = match command {
-            Command::Select => (None, format!("SELECT {REDIS_DATABASE}")),
             Command::Multi => (None, "MULTI".into()),
             Command::Queued(at, amount) => (None, format!("INCRBY {} {amount}", account(at))),
             Command::Exec => (None, "EXEC".into()),
@@ -228,70 +149,6 @@ impl Caller {
 
         let call = script.into_iter().flat_map(|source| ["EVAL", source, "1"]);
         call.chain(line.split(' ')).map(String::from).collect()
-    }
-
-    /// Checks the reply to the oldest pending command, which a front of `epoch` has answered.
-    pub fn on_answer(
-        &mut self,
-        now: Time,
-        epoch: Epoch,
-        answer: Answer,
-        shared: &mut Shared,
-    ) -> Result<(), String> {
-        let command = self.pending.pop_front().ok_or("a reply has no command")?;
-        let text = match answer {
-            Answer::Done(text) => text,
-            Answer::NotApplied => {
-                shared.cells.add("pipeline", "not applied");
-                return Ok(());
-            }
-            Answer::Unknown => {
-                shared.cells.add("pipeline", "timed out");
-                if self.locks && self.generation == shared.lock {
-                    (shared.lock, shared.holder) = (shared.lock + 1, None);
-                }
-                self.is_unsure = !self.locks;
-                return Ok(());
-            }
-        };
-        if !matches!(command, Command::Select | Command::Multi | Command::Queued(..)) {
-            self.answered_at = now;
-            shared.operations += 1;
-        }
-
-        let sum = || text.split(' ').filter_map(|it| it.parse::<i64>().ok()).sum::<i64>();
-        let is_right = match command {
-            Command::Select | Command::Multi | Command::Queued(..) => true,
-            Command::Count(floor, way) => {
-                shared.cells.add("counter", &format!("incremented: {way:?}"));
-                return shared.counter.on_increment(floor, sum());
-            }
-            Command::ReadCount(floor, way) => {
-                shared.cells.add("counter", &format!("read: {way:?}"));
-                sum() >= floor
-            }
-            Command::Transfer(..) | Command::Exec => true,
-            Command::Audit(way) => {
-                shared.cells.add("transfers", &format!("audited: {way:?}"));
-                sum() == 0
-            }
-            _ if self.locks => {
-                self.generation != shared.lock
-                    || self.check_lock(now, epoch, command, &text, shared)
-            }
-            _ => {
-                shared.cells.add("pipeline", &format!("answered in {}", epoch.layout()));
-                self.is_unsure || text == self.expect(command)
-            }
-        };
-        hold!(
-            is_right,
-            "`{}` was answered with {text} in {epoch:?}; values {:?}, holder {:?}",
-            self.words(command).join(" "),
-            self.values,
-            shared.holder
-        );
-        Ok(())
     }
 
     /// Applies a command to the caller's copy of its keys, and returns the reply that it must get.
@@ -347,11 +204,111 @@ impl Caller {
     }
 }
 
+impl User for Caller {
+    /// A caller with its own keys does not wait for earlier replies.
+    fn send(&mut self, now: Time, shared: &mut Shared) -> Vec<u8> {
+        if self.is_unsure && self.pending.is_empty() {
+            (self.generation, self.values, self.is_unsure) =
+                (self.generation + 1, [None; 3], false);
+        }
+        if now < self.next_at
+            || self.is_unsure
+            || shared.rests
+            || self.pending.len() > if self.locks { 0 } else { 40 }
+        {
+            return Vec::new();
+        }
+        self.next_at =
+            now + Duration::from_millis(shared.rng.u64(..if self.locks { 200 } else { 15 }));
+
+        let mut commands = Vec::new();
+        if self.locks {
+            commands.push(self.draw_for_lock(now, shared));
+        } else {
+            (0..shared.rng.usize(1..5)).for_each(|_| draw(shared, &mut commands));
+        }
+
+        let mut out = Vec::new();
+        for command in commands {
+            out.extend(encode(self.words(command)));
+            self.pending.push_back(command);
+        }
+        out
+    }
+
+    fn on_answer(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        answer: Answer,
+        shared: &mut Shared,
+    ) -> Result<(), String> {
+        let command = self.pending.pop_front().ok_or("a reply has no command")?;
+        let text = match answer {
+            Answer::Done(text) => text,
+            Answer::NotApplied => {
+                shared.cells.add("pipeline", "not applied");
+                return Ok(());
+            }
+            Answer::Unknown => {
+                shared.cells.add("pipeline", "timed out");
+                if self.locks && self.generation == shared.lock {
+                    (shared.lock, shared.holder) = (shared.lock + 1, None);
+                }
+                self.is_unsure = !self.locks;
+                return Ok(());
+            }
+        };
+        if !matches!(command, Command::Multi | Command::Queued(..)) {
+            self.answered_at = now;
+            shared.operations += 1;
+        }
+
+        let sum = || text.split(' ').filter_map(|it| it.parse::<i64>().ok()).sum::<i64>();
+        let is_right = match command {
+            Command::Multi | Command::Queued(..) => true,
+            Command::Count(floor, way) => {
+                shared.cells.add("counter", &format!("incremented: {way:?}"));
+                return shared.counter.on_increment(floor, sum());
+            }
+            Command::ReadCount(floor, way) => {
+                shared.cells.add("counter", &format!("read: {way:?}"));
+                sum() >= floor
+            }
+            Command::Transfer(..) | Command::Exec => true,
+            Command::Audit(way) => {
+                shared.cells.add("transfers", &format!("audited: {way:?}"));
+                sum() == 0
+            }
+            _ if self.locks => {
+                self.generation != shared.lock
+                    || self.check_lock(now, epoch, command, &text, shared)
+            }
+            _ => {
+                shared.cells.add("pipeline", &format!("answered in {}", epoch.layout()));
+                self.is_unsure || text == self.expect(command)
+            }
+        };
+        hold!(
+            is_right,
+            "`{}` was answered with {text} in {epoch:?}; values {:?}, holder {:?}",
+            self.words(command).join(" "),
+            self.values,
+            shared.holder
+        );
+        Ok(())
+    }
+
+    fn is_served(&self, since: Time) -> bool {
+        self.answered_at > since
+    }
+}
+
 /// Appends a random command, or a transaction.
 fn draw(shared: &mut Shared, commands: &mut Vec<Command>) {
     let at = shared.rng.usize(..7) / 3;
     let number = i64::from(shared.rng.u32(1..1_000));
-    let way = if shared.rng.bool() { Way::Script } else { Way::Plain };
+    let way = Way::draw(shared);
 
     let command = match shared.rng.u32(..64) {
         0..9 => Command::Set(at, number),

@@ -9,6 +9,7 @@ use engine::machine::new_entry_cost;
 use engine::time::{Duration, Time};
 use resp::Fault;
 use resp::convert::Conversion;
+use resp::staged::Support;
 use wire::cache::redis::Phase;
 use wire::cluster::Change;
 
@@ -42,7 +43,7 @@ impl Converter {
 
         let meta = shared.rng.choice(metas).filter(|meta| !meta.resp_layout().is_settled());
         if let Some(meta) = meta.filter(|_| self.runner.is_idle() && self.next_at <= network.now) {
-            self.start(meta);
+            self.start(meta, shared.support >= Support::Steps);
         }
 
         let result = self.runner.step(network)?;
@@ -50,7 +51,7 @@ impl Converter {
         self.last.insert(result).as_ref().ok().cloned()
     }
 
-    fn start(&mut self, meta: &Meta) {
+    fn start(&mut self, meta: &Meta, has_collections: bool) {
         let client = self.runner.client.clone();
         let layout = meta.layout();
         let state = meta.resp_layout().clone();
@@ -62,6 +63,7 @@ impl Converter {
                 layout,
                 epoch: state.epoch,
                 wanted: state.wanted,
+                has_collections,
                 policy: &policy,
                 entry_cost: new_entry_cost,
             };

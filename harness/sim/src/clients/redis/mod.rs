@@ -8,27 +8,37 @@
 //! - No transaction or script sees a part of another, reads a stale counter, or overwrites an
 //!   increment ([callers], [bank]).
 //! - A flush is atomic, and keys are counted correctly ([flusher]).
+//! - Collections of all types behave as their model does ([collections]).
+//! - Blocked pops lose and repeat no job ([jobs]), and subscribers no message ([channels]).
 
 mod bank;
 mod callers;
+mod channels;
+mod collections;
 mod converter;
 mod flusher;
 pub(crate) mod interpreter;
+mod jobs;
 mod port;
 mod staging;
 mod tasks;
+mod users;
 pub(crate) mod wires;
 
 use crate::Coverage;
 use bank::Teller;
 use callers::Caller;
+use channels::{Messages, Publisher, Subscriber};
+use collections::Collector;
 use converter::Converter;
 use engine::machine::meta::Meta;
 use engine::time::{Duration, Time};
 use flusher::Flusher;
+use jobs::{Consumer, Jobs, Producer};
 use port::Port;
 use resp::staged::Support;
 use std::collections::BTreeSet;
+use users::User;
 use wire::cache::redis::{Epoch, Phase};
 use wire::cluster::Change;
 use wire::random::Random;
@@ -57,8 +67,25 @@ pub(crate) struct Shared {
     /// The number of the lock in use, and the caller that is known to hold it.
     lock: u64,
     holder: Option<usize>,
+    /// The time from which collections and channels are used. They prevent conversions.
+    collections_from: Time,
+    jobs: Jobs,
+    messages: Messages,
     /// True once the clients must start nothing new.
     pub rests: bool,
+}
+
+/// The data of a run.
+pub(crate) struct Variant {
+    /// The number of keys that a large transaction changes, and that a flush deletes.
+    pub accounts: usize,
+    pub flushed: usize,
+    /// The bound on the elements of a collection.
+    pub elements: u32,
+    /// The time from which collections are used, or `Time::MAX`.
+    pub collections_from: Time,
+    /// True if jobs wait in a sorted set, and false if in a list.
+    pub has_sorted_jobs: bool,
 }
 
 /// The results of the acknowledged increments of one key.
@@ -73,19 +100,39 @@ struct View {
 }
 
 impl RedisPorts {
-    /// `accounts` is the number of keys that a large transaction changes, and `flushed` the number
-    /// that a flush deletes.
-    pub fn new(rng: Random, accounts: usize, flushed: usize) -> RedisPorts {
-        let (cells, operations, epoch, counter, lock, holder, rests) = Default::default();
-        let support = Support::Holds;
-        let mut shared =
-            Shared { rng, cells, operations, epoch, support, counter, lock, holder, rests };
-
-        let port = |first: usize| {
-            let callers = (0..3).map(|at| Caller::new(first + at, at == 0));
-            Port::new(callers.collect(), &mut shared.rng)
+    pub fn new(rng: Random, variant: &Variant) -> RedisPorts {
+        let &Variant { accounts, flushed, elements, collections_from, has_sorted_jobs } = variant;
+        let mut shared = Shared {
+            rng,
+            cells: Coverage::default(),
+            operations: 0,
+            epoch: Epoch::default(),
+            support: Support::Holds,
+            counter: Counter::default(),
+            lock: 0,
+            holder: None,
+            collections_from,
+            jobs: Jobs::new(has_sorted_jobs),
+            messages: Messages::default(),
+            rests: false,
         };
-        let ports = [0, 3].map(port).into();
+
+        let port = |number: usize| {
+            let caller = |at| Box::new(Caller::new(3 * number + at, at == 0)) as Box<dyn User>;
+            let later_users: Vec<Box<dyn User>> = vec![
+                Box::new(Collector::new(number, elements)),
+                Box::new(Consumer::default()),
+                Box::new(Consumer::default()),
+                Box::new(Subscriber::new(number == 0)),
+                if number == 0 {
+                    Box::new(Producer::default())
+                } else {
+                    Box::new(Publisher::default())
+                },
+            ];
+            Port::new((0..3).map(caller).collect(), later_users, &mut shared.rng)
+        };
+        let ports = [0, 1].map(port).into();
         let tellers = (0..2).map(|_| Teller::new(accounts, &mut shared)).collect();
         let converters = (0..2).map(|_| Converter::new(&mut shared)).collect();
         let flusher = Flusher::new(flushed, &mut shared);
@@ -127,14 +174,18 @@ impl RedisPorts {
     /// True if every caller has had a reply after `since`, and a large transaction has read all
     /// accounts.
     pub fn are_served(&self, since: Time) -> bool {
-        let mut callers = self.ports.iter().flat_map(|port| &port.callers);
-        callers.all(|caller| caller.answered_at > since)
+        self.ports.iter().all(|port| port.are_served(since))
             && self.tellers.iter().any(|teller| teller.audited_at > since)
     }
 
     /// True if a transaction has not ended, and so may still add data.
     pub fn has_open_transaction(&self) -> bool {
         !self.tellers.iter().all(Teller::is_idle) || !self.flusher.is_idle()
+    }
+
+    /// The number of acknowledged jobs that must still be delivered.
+    pub fn count_due_jobs(&self) -> usize {
+        self.shared.jobs.count_due()
     }
 
     /// Describes the result of a converter's last step.

@@ -1,15 +1,16 @@
 //! One node's Redis port: its front, the connections of its callers, and the gateway thread that
 //! runs the front's emulations.
 
-use super::callers::{Answer, Caller};
 use super::staging::Gateway;
 use super::tasks::Runner;
+use super::users::{Answer, User};
 use super::wires::{CALLER_CONNECTIONS, Network, Wires, settings};
 use super::{Shared, View};
+use crate::workload::names::REDIS_DATABASE;
 use bytes::Bytes;
 use client::core::Moment;
 use engine::time::{Duration, Time};
-use front::{Connection, Emulation, Errand, Finished, Front, Id, Login, Setup, Ticket};
+use front::{Connection, Emulation, Errand, Finished, Front, Id, Login, Setup, Ticket, Topic};
 use futures_lite::future::or;
 use lua::Script;
 use resp::staged::Support;
@@ -28,18 +29,24 @@ pub(super) struct Port {
     gateway: Runner<(Ticket, Result<Vec<u8>, Reply>)>,
     /// The emulations that wait for the gateway to learn the topology.
     emulations: VecDeque<Emulation>,
-    pub callers: Vec<Caller>,
-    connections: Vec<Id>,
+    users: Vec<(Box<dyn User>, Id)>,
+    /// The users that connect once collections are in use, and the shards run steps.
+    later_users: Vec<Box<dyn User>>,
 }
 
 /// The node's data for a connection.
 struct Guest {
-    caller: usize,
+    user: usize,
+    is_blocked: bool,
     scripts: Vec<Script>,
 }
 
 impl Port {
-    pub fn new(callers: Vec<Caller>, rng: &mut Random) -> Port {
+    pub fn new(
+        users: Vec<Box<dyn User>>,
+        later_users: Vec<Box<dyn User>>,
+        rng: &mut Random,
+    ) -> Port {
         let mut seeds = Random::new(rng.u64(..));
         let setup = Setup {
             retry_for: Duration::from_millis(rng.u64(500..4_000)),
@@ -49,9 +56,7 @@ impl Port {
         };
 
         let mut front = Front::new(front::View::default(), setup);
-        let adopt =
-            |caller| front.adopt(Connection::new(Guest { caller, scripts: Vec::new() }, false));
-        let connections = (0..callers.len()).map(adopt).collect();
+        let users = (0..).zip(users).map(|(at, user)| (user, connect(&mut front, at))).collect();
         let upgrades_after = if rng.u32(..4) == 0 { rng.u64(..6_000) } else { 0 };
         Port {
             view: View::default(),
@@ -60,9 +65,14 @@ impl Port {
             wires: BTreeMap::new(),
             gateway: Runner::new(rng, CALLER_CONNECTIONS),
             emulations: VecDeque::new(),
-            callers,
-            connections,
+            users,
+            later_users,
         }
+    }
+
+    /// True if each user has been served after `since`.
+    pub fn are_served(&self, since: Time) -> bool {
+        self.users.iter().all(|(user, _)| user.is_served(since))
     }
 
     pub fn step(&mut self, network: &mut Network, shared: &mut Shared) -> Result<(), String> {
@@ -72,7 +82,13 @@ impl Port {
         let refusal = (!epoch.is_serving()).then_some(errors::CONVERTING);
         self.front.view = front::View { epoch, support, refusal };
 
-        for at in 0..self.callers.len() {
+        if support == Support::Steps && now >= shared.collections_from && !shared.rests {
+            for user in self.later_users.drain(..) {
+                self.users.push((user, connect(&mut self.front, self.users.len())));
+            }
+        }
+
+        for at in 0..self.users.len() {
             self.feed(now, at, shared);
         }
         self.front.turn(Moment(now.0), 0);
@@ -82,14 +98,21 @@ impl Port {
         self.deliver(now, shared)
     }
 
-    /// Passes a caller's new commands to its connection, in two pieces.
+    /// Passes a user's new commands to its connection, in two pieces.
     fn feed(&mut self, now: Time, at: usize, shared: &mut Shared) {
-        let bytes = self.callers[at].send(now, shared);
+        let (user, id) = &mut self.users[at];
+        let is_blocked = self.front.connection(*id).expect("it stays").guest.is_blocked;
+        if is_blocked && user.hangs_up(shared) {
+            self.front.remove(*id);
+            *id = connect(&mut self.front, at);
+        }
+
+        let bytes = user.send(now, shared);
         if bytes.is_empty() {
             return;
         }
 
-        let id = self.connections[at];
+        let id = *id;
         let (head, tail) = bytes.split_at(shared.rng.usize(..=bytes.len()));
         self.front.wake(id).expect("it stays").on_input(head);
         self.front.turn(Moment(now.0), 0);
@@ -107,7 +130,9 @@ impl Port {
             assert_eq!(errand, Errand::Authorize, "the callers need no other errand");
             let login = Some(Login { principal: PrincipalId::ANONYMOUS, rights: None });
             let finished = Finished { reply: Reply::OK, login, is_restricted: false };
-            self.front.wake(id).expect("it stays").on_errand_finished(Moment(now.0), finished);
+            if let Some(connection) = self.front.wake(id) {
+                connection.on_errand_finished(Moment(now.0), finished);
+            }
         }
     }
 
@@ -149,7 +174,8 @@ impl Port {
 
         while let Some(id) = self.front.next_changed() {
             let connection = self.front.connection(id).expect("it stays");
-            let caller = &mut self.callers[connection.guest.caller];
+            let at = connection.guest.user;
+            let (user, own_id) = &mut self.users[at];
             let mut output = Vec::new();
             connection.take_output(Moment(now.0), usize::MAX, |it| output = std::mem::take(it));
 
@@ -159,11 +185,25 @@ impl Port {
                 if is_outdated && answer == Answer::NotApplied {
                     shared.cells.add("conversion", "unknown to a front");
                 }
-                caller.on_answer(now, epoch, answer, shared)?;
+                user.on_answer(now, epoch, answer, shared)?;
+            }
+
+            if connection.has_ended() {
+                self.front.remove(id);
+                user.on_closed(shared)?;
+                *own_id = connect(&mut self.front, at);
             }
         }
         Ok(())
     }
+}
+
+/// Opens a connection for the user at this position, and selects its database.
+fn connect(front: &mut Front<Guest, ()>, user: usize) -> Id {
+    let guest = Guest { user, is_blocked: false, scripts: Vec::new() };
+    let mut connection = Connection::new(guest, false);
+    connection.on_input(format!("CLIENT REPLY SKIP\r\nSELECT {REDIS_DATABASE}\r\n").as_bytes());
+    front.adopt(connection)
 }
 
 async fn emulate(gateway: &Gateway, emulation: &Emulation) -> Result<Vec<u8>, Reply> {
@@ -195,6 +235,16 @@ impl front::Guest for Guest {
     }
 
     fn on_selected(&mut self, _: u8) {}
+
+    fn on_blocked(&mut self, is_blocked: bool) {
+        self.is_blocked = is_blocked;
+    }
+
+    fn on_subscribed(&mut self, _: &Topic, _: bool) {}
+
+    fn count_receivers(&self, _: &[u8]) -> u32 {
+        0
+    }
 
     fn on_denied(&mut self, denial: &str) {
         panic!("an anonymous caller was refused: {denial}");

@@ -368,7 +368,9 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
             let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&facts.kind())
                 || facts.level >= Level::LAYOUTS.0;
+            // The fuzzer draws the modulus of a shard's range at random.
             mixed
+                || (facts.kind() == wire::message::ChannelWatch::KIND && code == WrongShard)
                 || (is_list && matches!(code, BadMessage | BatchApart | HoldEnded))
                 || led
                 || of_calls

@@ -4,8 +4,8 @@
 //! Once the faults have ended, the conversion must finish, and all callers must be served.
 
 use super::Workload;
-use crate::clients::redis::RedisPorts;
 use crate::clients::redis::wires::{CALLER_CONNECTIONS, SERVER_CONNECTIONS};
+use crate::clients::redis::{RedisPorts, Variant};
 use crate::layout::EngineId;
 use crate::world::World;
 use crate::{Feature, Report};
@@ -49,7 +49,18 @@ impl Redis {
         let is_large = has_room && world.options.seed.is_multiple_of(3);
         let flushed = if is_large { FLUSHED_PER_ENTRY_MAX + 50 } else { 5 };
 
-        let ports = RedisPorts::new(rng, accounts, flushed);
+        // Half of the runs have collections, and the others can convert until their end.
+        let mut choices = Random::new(world.options.seed ^ 0x7479_7065_7300_0000);
+        let start = Time::ZERO + Duration::from_millis(choices.u64(..3_000));
+        let variant = Variant {
+            accounts,
+            flushed,
+            elements: if has_room && choices.bool() { 400 } else { 16 },
+            collections_from: if choices.bool() { start } else { Time::MAX },
+            has_sorted_jobs: choices.bool(),
+        };
+
+        let ports = RedisPorts::new(rng, &variant);
         Redis { ports, first_layout, operate_at: Time::ZERO, settled_at: None, wake_at: Time::ZERO }
     }
 
@@ -162,6 +173,9 @@ impl Workload for Redis {
         }
         if !self.ports.shared.rests {
             return Some("some callers are not served".into());
+        }
+        if let due @ 1.. = self.ports.count_due_jobs() {
+            return Some(format!("{due} acknowledged jobs are not delivered"));
         }
         self.ports.has_open_transaction().then(|| "a transaction has not ended".into())
     }

@@ -1,8 +1,8 @@
-//! The patterns of `KEYS`, `SCAN` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
+//! The patterns of `KEYS`, the scans and `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
 
-use crate::Reply;
-
-const PATTERN_BYTES_MAX: usize = 2048;
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
 
 /// A parsed glob pattern. Matching takes O(pattern length × text length) time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,21 +17,19 @@ enum Token {
 }
 
 impl Pattern {
-    /// Parses a pattern.
-    ///
-    /// # Errors
-    /// If the pattern is longer than 2,048 bytes.
-    pub fn new(mut text: &[u8]) -> Result<Pattern, Reply> {
-        if text.len() > PATTERN_BYTES_MAX {
-            return Err(Reply::error(format!(
-                "ERR a pattern has at most {PATTERN_BYTES_MAX} bytes"
-            )));
+    /// The maximum length of a pattern, in bytes.
+    pub const BYTES_MAX: usize = 2048;
+
+    /// Parses a pattern. Returns `None` if it is too long.
+    pub fn new(mut text: &[u8]) -> Option<Pattern> {
+        if text.len() > Pattern::BYTES_MAX {
+            return None;
         }
         let mut tokens = Vec::new();
         loop {
             let token;
             (token, text) = match text {
-                [] => return Ok(Pattern(tokens)),
+                [] => return Some(Pattern(tokens)),
                 [b'*', rest @ ..] => (Token::Star, rest),
                 [b'?', rest @ ..] => (Token::Any, rest),
                 [b'[', rest @ ..] => class(rest),
@@ -53,12 +51,22 @@ impl Pattern {
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
+        self.matches_within(text, usize::MAX).0
+    }
+
+    /// Like [`Pattern::matches`], but also returns the number of its steps. It gives up after
+    /// `steps_max` of them.
+    pub fn matches_within(&self, text: &[u8], steps_max: usize) -> (bool, usize) {
         // On a mismatch, let the most recent `*` match one more byte of `text`, and retry the rest
         // of the pattern. `star` has the pattern and text positions after that `*`. Extending an
         // earlier `*` never helps, because the most recent one can absorb the extra bytes instead.
         let (mut token, mut at, mut star) = (0, 0, None);
+        let mut steps = 0;
         while let Some(byte) = text.get(at) {
+            steps += 1;
             match (self.0.get(token), star) {
+                _ if steps > steps_max => return (false, steps),
+                (Some(Token::Star), _) if token + 1 == self.0.len() => return (true, steps),
                 (Some(Token::Star), _) => (token, star) = (token + 1, Some((token + 1, at))),
                 (Some(Token::Any), _) => (token, at) = (token + 1, at + 1),
                 (Some(Token::Byte(it)), _) if it == byte => (token, at) = (token + 1, at + 1),
@@ -68,10 +76,12 @@ impl Pattern {
                 (_, Some((after, from))) => {
                     (token, at, star) = (after, from + 1, Some((after, from + 1)));
                 }
-                (_, None) => return false,
+                (_, None) => return (false, steps),
             }
         }
-        self.0[token..].iter().all(|it| *it == Token::Star)
+
+        let stars = self.0[token..].iter().take_while(|it| **it == Token::Star).count();
+        (token + stars == self.0.len(), steps + stars)
     }
 }
 
