@@ -100,7 +100,7 @@ IN_PYTHON = [
         worker="python -m arq arq_app.Settings",
         requirements="arq-requirements.txt",
     ),
-    Library("dramatiq-recovery", python_check("dramatiq_app", "check_recovery"), "dramatiq:", SCRIPTS),
+    Library("dramatiq-recovery", python_check("dramatiq_app", "check_recovery"), "dramatiq", SCRIPTS),
     Library("limits-reset", python_check("limits_app", "check_reset"), "LIMITS:", SCRIPTS),
     Library("python-redis-lock-reset", python_check("redis_lock_app", "check_reset"), "lock: lock-signal:", SCRIPTS),
     Library("limits", python_check("limits_app"), "LIMITS:", SCRIPTS),

@@ -15,7 +15,7 @@ LIBRARIES = [
 ]
 # A worker logs the errors of its background threads, and carries on.
 SERVER_ERROR = re.compile(r".*(redis\.exceptions|Redis::\w+Error|NOPERM|unknown command|worker error).*")
-JOBS, KILLS = 10_000, 5
+JOBS, KILLS, PRODUCERS = 10_000, 5, 4
 
 
 @pytest.fixture(scope="module")
@@ -63,19 +63,20 @@ def test_no_job_is_lost_while_leaders_are_killed(library, workers):
         with Application(library, f"redis://{survivor.resp}/0") as application:
             for _ in range(workers):
                 application.start_worker()
-            # Each kill has its own jobs, so that it meets a running producer however fast that is.
-            batch = JOBS // KILLS
+            # Each kill has its own jobs, so that it meets running producers.
+            batch, share = JOBS // KILLS, JOBS // KILLS // PRODUCERS
             for first, victim in zip(range(0, JOBS, batch), itertools.cycle(others)):
                 cluster.make_leader(victim)
-                application.start_producer(first, first + batch)
-                application.wait_until_done(first + batch // 10)
+                for start in range(first, first + batch, share):
+                    application.start_producer(start, start + share)
+                application.wait_until_done(first + batch // 100)
                 cluster.kill_leader(victim)
-                assert len(application.acknowledged()) < first + batch, "the producer has ended before the kill"
+                assert len(application.acknowledged()) < first + batch, "the producers have ended before the kill"
                 application.wait_until_done(first + batch // 2)
                 cluster.restart(victim)
                 application.wait_until_done(first + batch)
 
-            assert [it.wait(TIMEOUT) for it in application.producers] == [0] * KILLS
+            assert {it.wait(TIMEOUT) for it in application.producers} == {0}
             application.check_alive()
             cluster.check_alive()
             done, errors = application.done(), SERVER_ERROR.findall(application.log())

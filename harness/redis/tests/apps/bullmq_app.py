@@ -4,7 +4,7 @@ import asyncio
 import sys
 
 from bullmq import FlowProducer, Queue, QueueEvents, Worker
-from common import TIMEOUT, URL, numbers, record, recorded
+from common import TIMEOUT, URL, acknowledge, numbers, record, recorded
 
 OPTIONS = {"connection": URL}
 
@@ -67,7 +67,7 @@ async def produce():
     queue = Queue("jobs", OPTIONS)
     for number in numbers():
         await queue.add("record", {"number": number})
-        print(number, flush=True)
+        acknowledge(number)
     await queue.close()
 
 

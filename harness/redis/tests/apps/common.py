@@ -29,3 +29,8 @@ def until(what, condition):
 def numbers():
     """The jobs of `produce FIRST END`."""
     return range(*map(int, sys.argv[2:4]))
+
+
+def acknowledge(number):
+    """Prints a job that the server has acknowledged, in one write, because producers share their output."""
+    os.write(sys.stdout.fileno(), b"%d\n" % number)

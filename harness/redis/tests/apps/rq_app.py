@@ -5,7 +5,7 @@ import time
 from datetime import timedelta
 
 import redis
-from common import TIMEOUT, URL, numbers, recorded, until
+from common import TIMEOUT, URL, acknowledge, numbers, recorded, until
 from rq import Queue, Retry, Worker
 from rq.command import send_stop_job_command
 
@@ -37,7 +37,7 @@ def check():
 def produce():
     for number in numbers():
         queue.enqueue("common.record", number)
-        print(number, flush=True)
+        acknowledge(number)
 
 
 if __name__ == "__main__":

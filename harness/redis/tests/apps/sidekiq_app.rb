@@ -59,7 +59,7 @@ def produce
   $stdout.sync = true
   (Integer(ARGV[1])...Integer(ARGV[2])).each do |number|
     Record.perform_async(number)
-    puts number
+    $stdout.write("#{number}\n")
   end
 end
 
