@@ -420,9 +420,10 @@ pub const STAGED_BYTES_PER_ENTRY_MAX: usize = 1 << 20;
 pub const FLUSHED_PER_ENTRY_MAX: usize = 4096;
 /// The bytes of stored values that the steps of one request may copy.
 pub const STEPS_WORK_BYTES_MAX: usize = 8 << 20;
-/// The effort that one request's operations on collections may take. It suffices to change 100,000
-/// fields of a hash, or to pass over 2 million elements.
-pub const EFFORT_MAX: usize = 8_500_000;
+/// The effort that one request's operations on collections may take. It suffices to change 50,000
+/// fields of a hash, or to pass over a million elements. That must take far less than an election
+/// timeout.
+pub const EFFORT_MAX: usize = 4_250_000;
 /// The effort that a request may take even while large operations keep its shard busy. It suffices
 /// for 256 operations on one element each.
 pub const EFFORT_FREE: usize = 50_000;

@@ -121,7 +121,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 48] = [
+    let expected: [(&str, u64); 52] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -155,6 +155,10 @@ fn the_limits_are_the_documents() {
         ("HOLD_IDLE_MS", limits::HOLD_IDLE_MS.into()),
         ("HOLD_TOTAL_MS", limits::HOLD_TOTAL_MS.into()),
         ("STAGED_BYTES_MAX", limits::STAGED_BYTES_MAX as u64),
+        ("STAGED_STEPS_BYTES_MAX", limits::STAGED_STEPS_BYTES_MAX as u64),
+        ("STAGED_STEPS_MAX", limits::STAGED_STEPS_MAX as u64),
+        ("STAGED_RESULTS_BYTES_MAX", limits::STAGED_RESULTS_BYTES_MAX as u64),
+        ("AWAITED_KEYS_MAX", limits::AWAITED_KEYS_MAX as u64),
         ("SEND_MESSAGES_MAX", limits::SEND_MESSAGES_MAX as u64),
         ("RECEIVE_MESSAGES_MAX", limits::RECEIVE_MESSAGES_MAX.into()),
         ("LABEL_BYTES_MAX", limits::LABEL_BYTES_MAX as u64),

@@ -1,17 +1,19 @@
 //! The description of a Redis collection, whose elements only the Redis port returns.
 
 use super::Cache;
-use crate::client::gateway::Delegate;
+use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 use wire::Code;
 use wire::bytes::Reader;
 use wire::cache::redis::database_of;
 use wire::cache::steps::results::{Description, Row, Value};
 use wire::cache::steps::{Action, Key, Step};
-use wire::message::{CacheQueries, CacheRequest, CacheUsage};
+use wire::message::{CacheQueries, CacheUsage};
 
 /// A Redis list, hash, set, sorted set or stream. Returned by [`Cache::collection`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,10 +39,10 @@ impl Cache {
     /// Describes the Redis collection of a key. Returns `None` if the key is absent, or has a plain
     /// value. It needs the permission to read the key.
     pub fn collection(&self, key: impl AsRef<[u8]>) -> Operation<Option<Collection>> {
-        let delegate = Delegate { handle: Arc::clone(&self.handle) };
+        let handle = Arc::clone(&self.handle);
         let key = key.as_ref().to_vec();
         let steps = async move {
-            match describe(&delegate, &key).await {
+            match describe(&handle, &key).await {
                 // The cluster is too old to have collections.
                 Err(error)
                     if matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)) =>
@@ -54,19 +56,31 @@ impl Cache {
     }
 }
 
-async fn describe(delegate: &Delegate, name: &[u8]) -> Result<Option<Collection>, Error> {
+async fn describe(handle: &Arc<Handle>, name: &[u8]) -> Result<Option<Collection>, Error> {
     if database_of(name).is_none() {
         return Ok(None);
     }
 
-    let shard = delegate.layout().shard(name);
-    let of_no_database = CacheRequest::CacheUsage(CacheUsage { databases: 0 });
-    let (epoch, _) = delegate.request(Some(shard), of_no_database).await?;
+    // The report on no database has the epoch that steps must name.
+    let op = Op::new(CacheUsage { databases: 0 });
+    let shard = handle.layout().shard(name);
+    let asked = handle.call_shard(op, shard, Duration::ZERO, |_, outcome| match outcome?.reply {
+        OwnedReply::Value { version, .. } => Ok(version),
+        _ => unreachable!("CacheUsage is answered with a Value"),
+    });
+    let epoch = asked.await?;
 
     let mut steps = Vec::new();
     Step { joins: false, ..Step::joined(Key::named(name), Action::Describe) }.write(&mut steps);
-    let request = CacheRequest::CacheQueries(CacheQueries { epoch, name, steps: &steps });
-    let (_, rows) = delegate.request(None, request).await?;
+    let op = Op::new(CacheQueries { epoch, name, steps: &steps });
+    handle.call(op, Duration::ZERO, None, |_, outcome| collection_in(outcome)).await
+}
+
+fn collection_in(outcome: Outcome) -> Result<Option<Collection>, Error> {
+    let (OwnedReply::Rows { rows, .. } | OwnedReply::Explained { rows, .. }) = outcome?.reply
+    else {
+        unreachable!("CacheQueries is answered with rows")
+    };
 
     let row = Row::each(&rows).next().and_then(Result::ok);
     let result = row.and_then(|row| Value::read(&mut Reader::new(row.results)).ok());

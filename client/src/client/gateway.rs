@@ -32,7 +32,7 @@ use wire::{Call, Code};
 /// Created by [`Client::delegate`].
 #[derive(Clone)]
 pub struct Delegate {
-    pub(crate) handle: Arc<Handle>,
+    pub(super) handle: Arc<Handle>,
 }
 
 impl Client {

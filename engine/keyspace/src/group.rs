@@ -3,7 +3,7 @@
 use crate::draft::{Draft, Editor};
 use crate::opened::{Mention, Opened};
 use crate::operations::{self, Output, Stop};
-use crate::{Entries, Stored};
+use crate::{Budget, Entries, Stored};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -25,17 +25,6 @@ pub struct Group<'a, H> {
     mentions: Vec<Mention<'a>>,
 }
 
-/// The bounds on the groups that share a log entry or a reply.
-#[derive(Clone, Copy, Debug)]
-pub struct Budget {
-    /// The length that the buffer of results may reach, in bytes.
-    pub results_bytes: usize,
-    /// The bytes of stored values that steps may still copy.
-    pub work_bytes: usize,
-    /// The effort that operations on collections may still take, in units of about 5 to 10 ns.
-    pub effort: usize,
-}
-
 /// The reason why a group has no effect. Its drafts and results must be discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Halt<E> {
@@ -52,12 +41,6 @@ pub enum Halt<E> {
     Unsupported,
     /// A key cannot be used now.
     Unavailable(E),
-}
-
-impl Budget {
-    /// No bounds.
-    pub const UNLIMITED: Budget =
-        Budget { results_bytes: usize::MAX, work_bytes: usize::MAX, effort: usize::MAX };
 }
 
 impl<H> Default for Group<'_, H> {

@@ -14,6 +14,7 @@
 
 extern crate alloc;
 
+mod budget;
 mod collection;
 mod draft;
 mod float;
@@ -25,10 +26,11 @@ mod operations;
 #[cfg(test)]
 mod tests;
 
+pub use budget::Budget;
 pub use collection::{Collection, Element, Elements, Garbage};
 pub use draft::Draft;
 pub use glob::Pattern;
-pub use group::{Budget, Group, Halt};
+pub use group::{Group, Halt};
 
 /// The nanoseconds in a millisecond.
 pub const MILLISECOND: u64 = 1_000_000;

@@ -5,21 +5,11 @@
 //! transaction or a script, there is only the first.
 
 use crate::command::StreamId;
-use crate::{Shape, decoded, next_result};
-use std::time::Duration;
+use crate::{decoded, next_result};
 use wire::bytes::Reader;
 use wire::cache::steps::collections::{Call, Op, Operands};
 use wire::cache::steps::results::{Array, ArrayForm, Value};
 use wire::cache::steps::{Action, Step};
-
-/// A command that may wait. Its step has been added to the plan.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Blocking {
-    /// The shape of its reply, once it has found something.
-    pub shape: Shape,
-    /// The longest time for which it waits, if that is limited.
-    pub timeout: Option<Duration>,
-}
 
 /// The condition under which a command is attempted again.
 pub struct Readiness {

@@ -28,7 +28,7 @@ pub const NEEDS_STEPS: Reply =
     error("ERR collections and channels need feature level 24. Upgrade every node");
 /// The error for a group with collections that exceeds what a shard runs at once.
 pub const COLLECTIONS_TOO_LARGE: Reply = error(
-    "ERR the command is too large, and nothing was changed. A command or transaction on collections may change about 100,000 elements (50,000 of sorted sets), pass over 2 million, send 16 MiB and return 32 MiB. A script may write 1 MiB and return 1 MiB. Use smaller ranges, or a scan",
+    "ERR the command is too large, and nothing was changed. A command or transaction on collections may change about 50,000 elements (25,000 of sorted sets), pass over a million, send 16 MiB and return 32 MiB. A script may write 1 MiB and return 1 MiB. Use smaller ranges, or a scan",
 );
 /// The error for an operation on collections that exceeds one request.
 pub const ELEMENT_TOO_LARGE: Reply = error(

@@ -34,9 +34,9 @@ pub mod staged;
 #[cfg(test)]
 mod tests;
 
-pub use blocking::{Blocking, Readiness};
+pub use blocking::Readiness;
 pub use command::{
-    Args, COMMANDS, Command, Eval, Flag, Hello, Keyspace, ReplyMode, ScriptCommand, Spec,
+    Args, Blocking, COMMANDS, Command, Eval, Flag, Hello, Keyspace, ReplyMode, ScriptCommand, Spec,
     Subscription,
 };
 pub use key::Key;

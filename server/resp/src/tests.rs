@@ -365,7 +365,7 @@ fn a_script_reaches_only_the_tags_of_its_declared_keys() {
         ("GET a", "$-1"),
         ("MGET a b", "-ERR Script attempted to access the undeclared key 'b'"),
         ("SET a 1", "-ERR Write commands are not allowed"),
-        ("KEYS *", "-ERR This Redis command is not allowed"),
+        ("KEYS *", "-ERR KEYS in a script needs the single layout"),
         ("EVAL - 0", "-ERR This Redis command is not allowed"),
         ("SELECT 1", "+OK"),
         ("GET a", "-ERR Script attempted to access the undeclared key 'a'"),

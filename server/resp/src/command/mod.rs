@@ -14,8 +14,9 @@ pub(crate) use collections::streams::Id as StreamId;
 pub use scripts::Eval;
 pub use table::{COMMANDS, Flag, Spec};
 
-use crate::{Blocking, Key, Pattern, Protocol, Reply, Shape, errors};
+use crate::{Key, Pattern, Protocol, Reply, Shape, errors};
 use bytes::Bytes;
+use std::time::Duration;
 use wire::cache::ops;
 
 /// Words of a command, which borrow from the client's input.
@@ -76,6 +77,15 @@ pub enum Command {
     Config(Vec<Bytes>),
     /// `INFO`, with the names of the requested sections.
     Info(Vec<Bytes>),
+}
+
+/// A command that may wait. Its step has been added to the plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Blocking {
+    /// The shape of its reply, once it has found something.
+    pub shape: Shape,
+    /// The longest time for which it waits, if that is limited.
+    pub timeout: Option<Duration>,
 }
 
 /// A command on a whole database.

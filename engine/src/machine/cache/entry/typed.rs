@@ -8,7 +8,7 @@ use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use keyspace::Collection;
-use wire::bytes::u64_at;
+use wire::bytes::{Put, u64_at};
 
 /// The size of the nodes that are freed as soon as a collection is replaced or removed, in bytes.
 /// That covers all that a change of a few elements leaves behind.
@@ -19,7 +19,10 @@ pub(super) type Collections = [Option<Box<Collection>>; CHUNK];
 
 /// The value of an entry with this header and collection.
 pub(in crate::machine::cache) fn value_for(header: &[u8], collection: &Collection) -> Vec<u8> {
-    [header, &collection.cost().to_le_bytes()].concat()
+    let mut value = Vec::with_capacity(header.len() + size_of::<u64>());
+    value.put(header);
+    value.put_u64(collection.cost());
+    value
 }
 
 impl CacheEntry {

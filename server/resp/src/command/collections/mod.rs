@@ -9,8 +9,9 @@ pub(super) mod sorted;
 pub(super) mod streams;
 
 use super::{Args, Command, Parsed, integer, is};
+use crate::command::Blocking;
 use crate::plan::Place;
-use crate::{Blocking, Form, Plan, Reply, Shape, errors};
+use crate::{Form, Plan, Reply, Shape, errors};
 use std::time::Duration;
 use wire::cache::ops::parse_integer;
 use wire::cache::steps::collections::{Bounds, End, Kind, Op, Operands, Popped};
