@@ -8,7 +8,7 @@ import pytest
 
 from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import running
-from harness.redis.tests.support import SHARDS, Raw, in_parallel
+from harness.redis.tests.support import SHARDS, Raw, add_tenant, in_parallel, logged_in
 
 # A command that waits, and one that gives it an element.
 LIST = (("BLPOP", "jobs", 0), lambda n: ("RPUSH", "jobs", n))
@@ -76,6 +76,29 @@ def test_a_waiter_that_has_disconnected_takes_nothing(cluster, raw, stack, wait,
     assert raw(*push(1)) == 1
     time.sleep(0.3)
     assert element_of(raw(*wait)) == 1
+
+
+def test_a_disconnection_is_noticed_behind_a_long_pipeline(cluster, raw, stack):
+    node = cluster.nodes[1]
+    waiter = block(stack, node, LIST[0])
+    waiter.socket.sendall(b"PING\r\n" * 150_000)
+    waiter.close()
+
+    wait_for("the node to notice", lambda: count_blocked(node) == 0)
+    assert raw("RPUSH", "jobs", 1) == 1
+    time.sleep(0.3)
+    assert raw("LLEN", "jobs") == 1
+
+
+def test_a_wait_ends_when_its_caller_loses_a_permission():
+    with running(SHARDS, secure=True, layout="single") as cluster:
+        name, token = add_tenant(cluster, ["cache:read,cache:write"])
+        with logged_in(cluster.nodes[1], token) as waiter, logged_in(cluster.nodes[1], token) as other:
+            waiter.send(*MOVE[0])
+            wait_for("the command to block", lambda: other.info("clients")["blocked_clients"] == "1")
+
+            cluster.tool(f"auth role set {name} --allow cache:read,cache:write=redis0/{{db0}}jobs")
+            assert waiter.read().startswith("-NOPERM")
 
 
 def test_a_script_wakes_a_waiter_and_an_element_that_it_takes_back_does_not(cluster, raw, stack):

@@ -1,6 +1,6 @@
 //! The steps into which commands on keys are translated.
 
-use crate::{Args, Key, Reply, errors};
+use crate::{Key, Reply, errors};
 use wire::auth::{Need, Rights};
 use wire::cache::redis::KeyLayout;
 use wire::cache::steps::collections::{Call, Kind, Op, Operands, put_other_key};
@@ -196,7 +196,7 @@ impl Plan {
         place: Place,
         kind: Kind,
         op: Op,
-        keys: Args<'_>,
+        keys: &[&[u8]],
         write: impl FnOnce(&mut Operands) -> Result<(), Reply>,
     ) -> Result<(), Reply> {
         let mut operands = std::mem::take(&mut self.operands);
@@ -214,7 +214,7 @@ impl Plan {
     }
 
     /// Encodes all but the first of an operation's keys.
-    fn other_keys(&self, keys: Args<'_>) -> Result<Vec<u8>, Reply> {
+    fn other_keys(&self, keys: &[&[u8]]) -> Result<Vec<u8>, Reply> {
         let first = self.context.key(keys[0])?;
         let mut encoded = Vec::new();
         for key in &keys[1..] {

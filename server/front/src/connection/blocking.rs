@@ -166,6 +166,12 @@ impl<G: Guest> Connection<G> {
         cx: &mut Surroundings<'_, L>,
         plan: &mut Plan,
     ) -> bool {
+        // An attempt checks a caller whose rights may have changed.
+        if self.login.is_none() && self.blocked_mut().phase == Phase::Waiting {
+            self.withdraw(cx.id, cx.tenants);
+            self.blocked_mut().phase = Phase::MustAttempt;
+        }
+
         let is_open = self.ending == Ending::Open;
         let blocked = self.blocked_mut();
         let reply = match blocked.phase {

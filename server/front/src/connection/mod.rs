@@ -44,7 +44,8 @@ const PENDING_BYTES_MAX: usize = 2 << 20;
 /// The size of the unparsed input at which no more is wanted, in bytes.
 const INPUT_BYTES_MAX: usize = 256 << 10;
 /// The same while the output is full. Some clients write a whole pipeline before they read any
-/// reply, so both sides would otherwise block.
+/// reply, so both sides would otherwise block. It also applies while a command is blocked, so that
+/// the end of the input is noticed.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// The capacity that an emptied buffer keeps, in bytes.
 const KEPT_BYTES: usize = 16 << 10;
@@ -183,7 +184,7 @@ impl<G: Guest> Connection<G> {
     }
 
     /// Has the caller checked again before the next command, because its rights may have changed.
-    /// A subscriber is checked when it is next woken.
+    /// A subscriber or a blocked command is checked when it is next woken.
     pub fn forget_login(&mut self) {
         self.login = None;
         if let Some(subscriber) = &mut self.subscriber {
@@ -233,7 +234,8 @@ impl<G: Guest> Connection<G> {
     /// True if the driver should keep receiving.
     #[inline]
     pub fn wants_input(&self) -> bool {
-        let reads_ahead = self.is_output_full() && !self.parser.is_restricted;
+        let must_read = self.is_output_full() || self.blocked.is_some();
+        let reads_ahead = must_read && !self.parser.is_restricted;
         let bytes_max = if reads_ahead { READ_AHEAD_BYTES_MAX } else { INPUT_BYTES_MAX };
         self.ending == Ending::Open && (self.is_starved || self.input.unread().len() < bytes_max)
     }
