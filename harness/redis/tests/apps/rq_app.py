@@ -9,7 +9,7 @@ from common import TIMEOUT, URL, acknowledge, numbers, recorded, until
 from rq import Queue, Retry, Worker
 from rq.command import send_stop_job_command
 
-connection = redis.Redis.from_url(URL)
+connection = redis.Redis.from_url(URL, socket_timeout=TIMEOUT)
 queue = Queue(connection=connection)
 
 
