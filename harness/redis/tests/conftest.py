@@ -12,6 +12,13 @@ def shared_cluster():
         yield cluster
 
 
+@pytest.fixture(scope="module")
+def secure_cluster():
+    with running(SHARDS, secure=True, layout="single") as cluster:
+        yield cluster
+        cluster.check_alive()
+
+
 @pytest.fixture
 def cluster(shared_cluster):
     """Three nodes with three shards and empty databases. No node may end during the test."""

@@ -24,13 +24,6 @@ def shared_cluster():
         yield cluster
 
 
-@pytest.fixture(scope="module")
-def secure_cluster():
-    with running(SHARDS, secure=True, layout="single") as cluster:
-        yield cluster
-        cluster.check_alive()
-
-
 def check(library, url, ca=None):
     with Application(library, url, ca) as application:
         application.check()

@@ -90,15 +90,15 @@ def test_a_disconnection_is_noticed_behind_a_long_pipeline(cluster, raw, stack):
     assert raw("LLEN", "jobs") == 1
 
 
-def test_a_wait_ends_when_its_caller_loses_a_permission():
-    with running(SHARDS, secure=True, layout="single") as cluster:
-        name, token = add_tenant(cluster, ["cache:read,cache:write"])
-        with logged_in(cluster.nodes[1], token) as waiter, logged_in(cluster.nodes[1], token) as other:
-            waiter.send(*MOVE[0])
-            wait_for("the command to block", lambda: other.info("clients")["blocked_clients"] == "1")
+def test_a_wait_ends_when_its_caller_loses_a_permission(secure_cluster):
+    node = secure_cluster.nodes[1]
+    name, token = add_tenant(secure_cluster, ["cache:read,cache:write"])
+    with logged_in(node, token) as waiter, logged_in(node, token) as other:
+        waiter.send(*MOVE[0])
+        wait_for("the command to block", lambda: other.info("clients")["blocked_clients"] == "1")
 
-            cluster.tool(f"auth role set {name} --allow cache:read,cache:write=redis0/{{db0}}jobs")
-            assert waiter.read().startswith("-NOPERM")
+        secure_cluster.tool(f"auth role set {name} --allow cache:read,cache:write=redis0/{{db0}}jobs")
+        assert waiter.read().startswith("-NOPERM")
 
 
 def test_a_script_wakes_a_waiter_and_an_element_that_it_takes_back_does_not(cluster, raw, stack):

@@ -16,13 +16,6 @@ def shared_cluster():
         yield cluster
 
 
-@pytest.fixture(scope="module")
-def secure_cluster():
-    with running(SHARDS, secure=True, layout="single") as cluster:
-        yield cluster
-        cluster.check_alive()
-
-
 @pytest.fixture
 def stack():
     with contextlib.ExitStack() as stack:

@@ -480,7 +480,8 @@ mod tests {
         let mut model = Vec::new();
         for _ in 0..20_000 {
             let position = (random.u64(..3), random.u32(..9_000).to_be_bytes());
-            let (order, name) = (position.0, &position.1[..]);
+            let order = position.0;
+            let name = &position.1[..];
             let expected = model.binary_search(&position);
 
             let (rank, found) = tree.search(order, name);

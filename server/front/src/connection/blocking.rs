@@ -1,7 +1,7 @@
 //! A command that waits while it finds nothing, such as `BLPOP`.
 //!
 //! It runs alone on its connection, as a series of *attempts*. Each is an ordinary command, which
-//! is parsed and checked anew. Between two attempts, it waits in its shard until a key is ready.
+//! is parsed and checked again. Between two attempts, it waits in its shard until a key is ready.
 //!
 //! # Invariants
 //!

@@ -71,7 +71,7 @@ impl<L> Tenant<L> {
         let is_ready = match outcome {
             Outcome::Done { reply: core::Reply::Queue(rows), .. } => Ok(rows.cursor > 0),
             Outcome::Failed(Failure::Deadline { .. } | Failure::Unknown(_)) => Ok(false),
-            // The next attempt names the keys anew.
+            // The next attempt uses the new layout.
             Outcome::Refused { code: Code::LayoutChanged, .. } => Ok(true),
             Outcome::Refused { code, said, .. } => Err(errors::of_code(code, &said.to_string())),
             Outcome::Done { .. } | Outcome::Failed(_) => Err(errors::OVERDUE),

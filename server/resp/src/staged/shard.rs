@@ -134,10 +134,8 @@ impl<S: Shards, R: JobRunner> Staging<'_, S, R> {
     ) -> Result<Vec<u8>, Setback> {
         let Some(mut results) = results_of(ran) else { return Ok(ran.to_vec()) };
         let lost = || Setback::Failed(if writes { errors::UNFINISHED } else { errors::OVERDUE });
-        let (Value::Number(pages), Value::Bytes(token)) = (next(&mut results), next(&mut results))
-        else {
-            return Err(lost());
-        };
+        let Value::Number(pages) = next(&mut results) else { return Err(lost()) };
+        let Value::Bytes(token) = next(&mut results) else { return Err(lost()) };
 
         let mut row = Vec::new();
         for at in 0..pages as u32 {

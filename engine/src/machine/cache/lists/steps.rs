@@ -599,7 +599,10 @@ fn stored(entry: &CacheEntry) -> Stored<&[u8]> {
 fn pending<'d>(draft: &'d Draft<'_, Handle>) -> Pending<'d> {
     let (probe, found) = draft.handle;
     let change = match (draft.exists(), draft.is_changed) {
-        (true, true) if let (Some(collection), 0) = (&draft.collection, draft.kept) => {
+        (true, true)
+            if let Some(collection) = &draft.collection
+                && draft.kept == 0 =>
+        {
             Change::Collection {
                 header: &draft.tail,
                 collection,

@@ -5,8 +5,8 @@
 //! So a group that takes elements from a collection may exceed the limit, up to a total that is
 //! called the database's *overdraft*.
 //!
-//! What the database's groups free reduces its overdraft. A group that grows it without one ends
-//! the overdraft, because that shows that the database is within its limit again.
+//! The memory that a group frees reduces the overdraft. A write that grows the database and still
+//! fits ends the overdraft, because it shows that the database is within its limit again.
 
 use crate::limits::OVERDRAFT_BYTES_MAX;
 use crate::machine::cache::entry::cost::TIMER_BYTES;

@@ -1,4 +1,4 @@
-//! What a front's connection needs of its simulated user.
+//! The interface of a front's simulated users, and the encoding of their commands and replies.
 
 use super::Shared;
 use engine::time::Time;
