@@ -175,3 +175,17 @@ def test_a_subscriber_that_keeps_its_permission_stays_connected(secure_cluster):
         with logged_in(node, secure_cluster.admin_token) as admin:
             assert admin("PUBLISH", "kept", "end") == 1
         assert texts_until(kept, b"end") == ([], True)
+
+
+def test_a_delivery_that_takes_many_turns_reaches_each_subscription_once(cluster, raw, stack):
+    channel = "a" * 500 + "b"
+    patterns = ["*" + "a" * length + "b" for length in range(200, 300)]
+    subscriber = subscribed(stack.enter_context(Raw(cluster.nodes[1])), channel)
+    for pattern in patterns:
+        subscribed(subscriber, pattern, "PSUBSCRIBE")
+
+    raw.pipeline(("PUBLISH", channel, "first"), ("PUBLISH", channel, "second"))
+    for text in (b"first", b"second"):
+        messages = [subscriber.read() for _ in range(1 + len(patterns))]
+        assert sorted(it[1].decode() for it in messages) == sorted([channel, *patterns])
+        assert {it[-1] for it in messages} == {text}

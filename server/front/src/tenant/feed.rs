@@ -18,6 +18,7 @@ use client_core::core::{
 };
 use resp::{Pattern, Reply, errors};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::time::Duration;
 use wire::Code;
 use wire::cache::read_changes;
@@ -28,7 +29,7 @@ use wire::message::{CacheChanges, ChannelWatch};
 const POLL_MS: u32 = 10_000;
 /// The maximum number of different patterns.
 pub(crate) const PATTERNS_MAX: usize = 1_024;
-/// The work after which a turn delivers no further message. A step of matching a pattern counts as
+/// The work after which a turn delivers nothing more. A step of matching a pattern counts as
 /// 1, and so does a byte of a delivery.
 const WORK_PER_TURN: usize = 1 << 20;
 const WORK_PER_DELIVERY: usize = 256;
@@ -66,6 +67,8 @@ struct Source {
 struct Message {
     channel: Box<[u8]>,
     text: Box<[u8]>,
+    /// The last pattern that it was matched with, if a turn has ended in its delivery.
+    paused_after: Option<Box<[u8]>>,
 }
 
 impl Feed {
@@ -196,9 +199,11 @@ impl Feed {
                 // Both of a shard's requests may return a message.
                 let all = read_changes(rows).expect("the core has checked them");
                 let new = all.iter().filter(|it| it.number >= source.cursor);
-                self.backlog.extend(
-                    new.map(|it| Message { channel: it.key.into(), text: it.value.into() }),
-                );
+                self.backlog.extend(new.map(|it| Message {
+                    channel: it.key.into(),
+                    text: it.value.into(),
+                    paused_after: None,
+                }));
                 source.cursor = source.cursor.max(cursor);
             }
             Outcome::Failed(Failure::Deadline { .. } | Failure::Unknown(_)) => {
@@ -227,23 +232,35 @@ impl Feed {
 
     fn deliver(&mut self, connections: &mut impl Recipients) {
         let mut work = 0;
-        while work < WORK_PER_TURN
-            && let Some(Message { channel, text }) = self.backlog.pop_front()
-        {
+        while let Some(Message { channel, text, paused_after }) = self.backlog.front_mut() {
             let mut send = |words: &[&[u8]], subscribers: &BTreeSet<Id>| {
                 subscribers.iter().for_each(|it| connections.on_message(*it, words));
                 subscribers.len() * (WORK_PER_DELIVERY + text.len())
             };
 
-            if let Some(subscribers) = self.channels.get(&channel) {
-                work += send(&[b"message", &channel, &text], subscribers);
+            if paused_after.is_none()
+                && let Some(subscribers) = self.channels.get(channel)
+            {
+                work += send(&[b"message", channel, text], subscribers);
             }
-            for (name, (pattern, subscribers)) in &self.patterns {
-                let (is_match, steps) = pattern.matches_within(&channel, usize::MAX);
+
+            let from = paused_after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let patterns = self.patterns.range::<[u8], _>((from, Bound::Unbounded));
+            for (name, (pattern, subscribers)) in patterns {
+                let (is_match, steps) = pattern.matches_within(channel, usize::MAX);
                 work += steps;
                 if is_match {
-                    work += send(&[b"pmessage", name, &channel, &text], subscribers);
+                    work += send(&[b"pmessage", name, channel, text], subscribers);
                 }
+                if work >= WORK_PER_TURN {
+                    *paused_after = Some(name.clone());
+                    return;
+                }
+            }
+
+            self.backlog.pop_front();
+            if work >= WORK_PER_TURN {
+                return;
             }
         }
     }
